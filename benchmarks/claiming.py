@@ -22,7 +22,6 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import Finished, nodes
 from distcron_app.locks.base import Lease
 from distcron_app.locks.levels import Level
@@ -30,6 +29,7 @@ from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.liveness.heartbeat import Heartbeat
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
+from distcron_app.workers.attempts.memory import resident_mb
 
 # With 100 processes, it takes a while until each has made its first claim.
 START_SECONDS = 300.0

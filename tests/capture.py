@@ -2,7 +2,7 @@
 
 import sys
 
-from distcron_app.jobs.output import capture
+from distcron_app.workers.output import capture
 
 
 def uninstall_capture() -> None:

@@ -6,12 +6,19 @@ import socket
 import tempfile
 
 from django.conf import settings
+lazy from django.db import connections
 
 from distcron_app.conf.channels import Channel
 from distcron_app.conf.validators import STANDARD, STRICT_PARTS
 from distcron_app.platforms import user_id
 
 _DEPLOY_GRACE_PERIODS = 10
+# The default numbers of worker processes. A burst of tasks takes a database connection for each.
+_MIN_TASK_WORKERS, _MAX_WORKERS = 4, 16
+# SQLite has one write lock, for which more tasks would keep the site and each other waiting.
+_SQLITE_TASK_WORKERS = 2
+# For workers that each have several slots.
+_SHARED_WORKERS = 2
 # The drain period without DRAIN_SECONDS. A stop timeout of an hour leaves another minute for the
 # node to record the runs that it cuts off, and for the server of --with to finish its requests.
 LONG_DRAIN_SECONDS = 3540.0
@@ -58,10 +65,12 @@ class Config:
     misfire_grace_seconds: float = 30.0
     # How often cron or a platform starts "runscheduler --once"; 0 if nodes run continuously.
     trigger_interval_seconds: int = 0
-    # Worker processes of a node, and threads in each.
-    processes: int = 2
-    threads: int = 8
-    # Concurrent runs of shared_loop jobs on each of the ``processes`` event loops.
+    # The most worker processes of a node for schedules and for tasks; see ``schedule_workers`` and
+    # ``task_workers``. Each executes ``threads`` runs at once.
+    processes: int | None = None
+    task_processes: int | None = None
+    threads: int = 1
+    # Concurrent runs of shared_loop jobs on each event loop.
     async_concurrency: int = 1000
     # Queues that the node serves; empty means all.
     queues: tuple[str, ...] = ()
@@ -212,9 +221,32 @@ class Config:
         return [name for name, parts in self.levels.items() if not STRICT_PARTS.isdisjoint(parts)]
 
     @property
+    def schedule_workers(self) -> int:
+        """Return the most worker processes for the runs of schedules."""
+        return self.processes or (_SHARED_WORKERS if self.threads > 1 else _MAX_WORKERS)
+
+    @property
+    def task_workers(self) -> int:
+        """Return the most worker processes for tasks. By default, this host decides."""
+        if self.task_processes or self.processes or self.threads > 1:
+            return self.task_processes or self.schedule_workers
+        if connections["default"].vendor == "sqlite":
+            return _SQLITE_TASK_WORKERS
+        return min(max(_MIN_TASK_WORKERS, os.process_cpu_count() or 1), _MAX_WORKERS)
+
+    @property
+    def loop_workers(self) -> int:
+        """Return the most worker processes with a shared event loop."""
+        return self.processes or _SHARED_WORKERS
+
+    @property
     def slots(self) -> int:
-        """Return how many runs this node executes at once."""
-        return self.processes * self.threads
+        """Return how many runs of schedules this node executes at once."""
+        return self.schedule_workers * self.threads
+
+    @property
+    def task_slots(self) -> int:
+        return self.task_workers * self.threads
 
     @property
     def long_drain_seconds(self) -> float:

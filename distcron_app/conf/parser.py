@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping
 from email.utils import getaddresses
-from typing import Any
+from typing import Any, get_args
 
 from django.conf import settings
 from django.utils.translation import gettext as _
@@ -40,6 +40,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "MISFIRE_GRACE_SECONDS": (1, 86_400),
     "TRIGGER_INTERVAL_SECONDS": (0, 86_400),
     "PROCESSES": (1, 256),
+    "TASK_PROCESSES": (1, 256),
     "THREADS": (1, 256),
     "ASYNC_CONCURRENCY": (1, 10_000),
     "CELERY_RESEND_SECONDS": (10, 604_800),
@@ -135,8 +136,8 @@ def _clean_scalar(key: str, value: Any) -> Any:
     default = _FIELDS[key].default
     if value is None and default is None:
         return None
-    is_real = isinstance(default, float | None)
-    accepted: tuple[type, ...] = (int, float) if is_real else (type(default),)
+    kind = (get_args(_FIELDS[key].type) or [type(default)])[0]
+    accepted: tuple[type, ...] = (int, float) if kind is float else (kind,)
     # bool is a subclass of int, but True is not a valid number here.
     if not isinstance(value, accepted) or isinstance(value, bool) != isinstance(default, bool):
         raise ConfigurationError(
@@ -170,7 +171,7 @@ def consistency_errors(config: Config) -> Iterator[ConfigurationError]:
             "RESERVED_SLOTS",
             _("reserving %(reserved)d of %(slots)d slots leaves none for other runs.")
             % {"reserved": config.reserved_slots, "slots": config.slots},
-            _("Reserve fewer slots, or increase PROCESSES or THREADS."),
+            _("Reserve fewer slots, or increase PROCESSES."),
         )
     if config.heartbeat_seconds * 2 > config.node_lease_seconds:
         yield ConfigurationError(

@@ -8,10 +8,10 @@ from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from distcron_app import __version__
-from distcron_app.jobs.execution.error_text import exception_names
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
-from distcron_app.jobs.output.notes import write_trace_id
 from distcron_app.jobs.sending.sent_tasks import SentTask, current_traceparent
+from distcron_app.workers.attempts.error_text import exception_names
+from distcron_app.workers.output.notes import write_trace_id
 lazy from distcron_app.lifecycle import Finished
 lazy from distcron_app.models import Run
 

@@ -20,7 +20,6 @@ from sentry_sdk.utils import safe_repr
 
 from distcron_app.conf import get_config
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.execution.failure_log import name_event
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.workloads import workload_of
@@ -28,6 +27,7 @@ from distcron_app.lifecycle import Finished
 from distcron_app.models import Run, Schedule
 from distcron_app.timetable.fields import fields as cron_fields
 from distcron_app.timetable.grammar import canonical
+from distcron_app.workers.attempts.failure_log import name_event
 
 __all__ = ["SentryMiddleware"]
 

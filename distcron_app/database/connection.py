@@ -175,3 +175,13 @@ def wrapped(
             each.execute_wrappers.insert(len(each.execute_wrappers) if inner else 0, wrapper)
             stack.callback(each.execute_wrappers.remove, wrapper)
         yield
+
+
+def connection_pool_sizes() -> dict[int, str]:
+    """Return the ``max_size`` of each of Django's connection pools that has one, with its alias."""
+    sizes = {}
+    for alias, database in connections.settings.items():
+        pool = database["OPTIONS"].get("pool")
+        if isinstance(pool, dict) and pool.get("max_size"):
+            sizes[pool["max_size"]] = alias
+    return sizes

@@ -31,8 +31,18 @@ _POSTGRESQL_UNWRITABLE = (_POSTGRESQL_READ_ONLY, "53", "58")
 # The session's transaction or prepared statements are broken; a new session helps.
 _POSTGRESQL_SESSION = ("25", "26", "42P05", "XX000")
 
+# A failure to connect has no SQLSTATE, so these parts of the messages of PostgreSQL and PgBouncer
+# show that they allow no more connections.
+_POSTGRESQL_FULL = (
+    "too many clients",
+    "too many connections",
+    "connection slots",
+    "no more connections",
+)
+
+_MYSQL_FULL = {1040, 1203, 1226}  # too many connections
 _MYSQL_OUTAGE = {
-    *(1040, 1203, 1226),  # too many connections
+    *_MYSQL_FULL,
     *(1042, 1043, 1044, 1045, 1049, 1129, 1130, 1698),  # login refused
     *(1047, 1053, 1927, 3032, 3169, 4031),  # not ready, shutting down, session ended
     *(1152, 1158, 1159, 1160, 1161, 1184),  # network error seen by the server
@@ -67,6 +77,16 @@ def is_outage(error: BaseException) -> bool:
     # An error without a code did not come from a server, so these classes mean that the connection
     # failed.
     return isinstance(error, OperationalError | InterfaceError)
+
+
+def is_server_full(error: BaseException) -> bool:
+    """Return True if a driver could not connect, because the server allows no more connections."""
+    code = error.args[0] if error.args else None
+    return (
+        code in _MYSQL_FULL
+        if isinstance(code, int)
+        else any(text in str(error) for text in _POSTGRESQL_FULL)
+    )
 
 
 def is_read_only(error: BaseException) -> bool:

@@ -19,7 +19,6 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
 from distcron_app.forms.list_filters import ListFilters
 from distcron_app.jobs import registry
-from distcron_app.jobs.output import output_lines
 from distcron_app.jobs.workloads import TASKS, workload_of
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
@@ -42,6 +41,7 @@ from distcron_app.queries.scheduling.schedules import (
     owners_of_runs,
     schedules_matching,
 )
+from distcron_app.workers.output import output_lines
 
 # Long enough for a management command with its options.
 _JOB_LENGTH = 500

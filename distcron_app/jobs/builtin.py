@@ -27,14 +27,12 @@ from distcron_app.jobs.commands.shell_environment import (
     is_absolute,
     working_directory,
 )
-from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.execution import logged_errors
-from distcron_app.jobs.output import capture
-from distcron_app.jobs.output.descriptors import UNBUFFERED
-from distcron_app.jobs.output.notes import DETACH_SECONDS, kill_note
+from distcron_app.jobs.context import JobContext, write_output
+from distcron_app.jobs.leftovers import DETACH_SECONDS, kill_note
 from distcron_app.jobs.registry import declared_secrets, job
 from distcron_app.jobs.secrets.masking import masked_arguments
-from distcron_app.platforms import native
+from distcron_app.platforms import UNBUFFERED, native
+from distcron_app.runtime.signals import command_imported
 
 MANAGEMENT_COMMAND = "distcron.management_command"
 SHELL_COMMAND = "distcron.shell_command"
@@ -116,10 +114,10 @@ def management_command(command: str, args: list[str] | None = None) -> None:
     given = {"command": command, "args": [str(arg) for arg in args or ()]}
     masked = masked_arguments(given, declared_secrets(MANAGEMENT_COMMAND, given))
     with own_argv(command, given["args"], masked["args"]):
-        # reads_command_line() imports the command. It must come before watch_new_imports(), which
-        # hooks into the logging libraries that the command has imported.
+        # reads_command_line() imports the command. The worker then hooks into the logging
+        # libraries that the command has imported.
         has_own_parsing = reads_command_line(command)
-        logged_errors.watch_new_imports()
+        command_imported.send(None)
         if has_own_parsing and run_command_line(command, args or []):
             return
         stream = _CaptureStream()
@@ -235,7 +233,7 @@ class _Program:
             self.relay(_POLL_SECONDS / 10)
         code = self.finish()
         if has_members:
-            capture.write(kill_note())
+            write_output(kill_note())
         return code
 
     def finish(self) -> int:
@@ -252,7 +250,7 @@ class _Program:
         except BlockingIOError:
             return False
         self._at_end = not chunk
-        capture.write(self._decoder.decode(chunk, final=self._at_end))
+        write_output(self._decoder.decode(chunk, final=self._at_end))
         return bool(chunk)
 
     def _drain(self) -> None:
@@ -261,7 +259,7 @@ class _Program:
             if self._at_end or not self._read():
                 break
         os.close(self._output)
-        capture.write(self._decoder.decode(b"", final=True))
+        write_output(self._decoder.decode(b"", final=True))
 
 
 def _spawn(argv: list[str], env: dict[str, str], cwd: str | None, output: int) -> native.Program:
@@ -274,7 +272,7 @@ class _CaptureStream(io.TextIOBase):
     encoding = "utf-8"
 
     def write(self, text: str) -> int:
-        capture.write(text)
+        write_output(text)
         return len(text)
 
     def writable(self) -> bool:

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from distcron_app.jobs.execution.error_text import is_library
+from distcron_app.runtime.libraries import is_library
 
 _FILENAME = "<TYPE_CHECKING>"
 

@@ -1,8 +1,7 @@
 """``JobContext``: run details, progress, checkpoints and cancellation for a running job.
 
 The job's thread shares the context with the thread that monitors its lease, so all methods are
-thread-safe. In a worker process, threads started by a job inherit ``current_context()``; see
-``inheritance``.
+thread-safe. For ``current_context()`` in the threads that a job starts, see ``threads``.
 
 A context can also read its schedule's history. This package cannot import the models, so the app
 supplies that query at start-up.
@@ -14,8 +13,10 @@ import dataclasses
 import json
 import logging
 import math
+import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import Any
 
@@ -25,7 +26,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.database.exact_json import json_size
 from distcron_app.errors import LeaseLost, RunStopped, RunTimedOut
-from distcron_app.jobs.execution.inheritance import AttemptVar
+from distcron_app.jobs.threads import attempt_value
 
 # The minimum time between progress updates. Each update costs a message to the node, and users
 # could not read them faster.
@@ -44,7 +45,7 @@ logger = logging.getLogger("distcron.context")
 
 _CLOCK = Clock()
 
-_current: AttemptVar[JobContext] = AttemptVar("distcron_job_context")
+_current: ContextVar[JobContext] = ContextVar("distcron_job_context")
 _query: Callable[[JobContext], datetime | None]
 
 
@@ -79,6 +80,7 @@ class _SharedState:
     reported_at = -math.inf
     read_output: Callable[[], str] = staticmethod(str)
     count_output: Callable[[], int] = staticmethod(int)
+    write_output: Callable[[str], object] | None = None
     interrupt: Callable[[], object] | None = None
     # The cached ``last_success_at``, or None until it has been read. The value is wrapped in a
     # tuple, because it can be None too.
@@ -309,12 +311,15 @@ class JobContext:
         """The size of the output so far, including any truncated part."""
         return self._shared.count_output()
 
-    def attach_output(self, read: Callable[[], str], count: Callable[[], int]) -> None:
-        """Set the functions that supply ``output()`` and ``output_bytes``.
+    def attach_output(
+        self, read: Callable[[], str], count: Callable[[], int], write: Callable[[str], object]
+    ) -> None:
+        """Set the functions behind ``output()``, ``output_bytes`` and ``write_output()``.
 
         The runner calls this before the job starts.
         """
         self._shared.read_output, self._shared.count_output = read, count
+        self._shared.write_output = write
 
     def _as_json(self, data: Any) -> str:
         try:
@@ -379,7 +384,14 @@ class JobContext:
 
 def current_context() -> JobContext | None:
     """Return the context of the current sync or async job, or None outside a job."""
-    return _current.get()
+    return attempt_value(_current)
+
+
+def write_output(text: str) -> None:
+    """Add to the run's output, even if the job has replaced ``sys.stdout``, or else print."""
+    context = current_context()
+    write = (context and context._shared.write_output) or sys.stdout.write
+    write(text)
 
 
 def is_in_event_loop() -> bool:

@@ -2,8 +2,8 @@
 
 A task is stored as a manual schedule and its calls as runs, so both kinds share the claim, retries
 and recovery. Other code asks the workload what it allows and how it is worded. A query chooses one
-with ``Schedule.objects.of()`` or ``Run.objects.of()``. On a node, each workload has its own slots
-and workers, so that no number of tasks can delay a schedule.
+with ``Schedule.objects.of()`` or ``Run.objects.of()``. On a node, each workload has its own
+slots, so that no number of tasks can delay a schedule.
 """
 
 import dataclasses
@@ -13,6 +13,7 @@ from typing import Literal
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from distcron_app.conf import Config
 from distcron_app.jobs import registry
 from distcron_app.jobs.task_calls import is_task_job
 from distcron_app.text.language import StrOrPromise
@@ -69,6 +70,10 @@ class Workload:
     @property
     def is_used(self) -> bool:
         return self is SCHEDULES or registry.has_job(is_task_job)
+
+    def workers(self, config: Config) -> int:
+        """Return the most worker processes that a node starts for it."""
+        return config.task_workers if self.has_calls else config.schedule_workers
 
     def allows(self, action: Action) -> bool:
         return action in self.actions

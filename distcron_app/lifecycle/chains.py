@@ -17,7 +17,6 @@ from distcron_app.database.bulk import batches, id_list, inline_ids, insert_inst
 from distcron_app.database.connection import connection
 from distcron_app.database.instants import database_now
 from distcron_app.database.text_matching import ExactText
-from distcron_app.jobs.execution.results import exact_text
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.admission import admit, new_run, uncount
@@ -36,6 +35,7 @@ from distcron_app.lifecycle.types import Finished
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 from distcron_app.models.runs import IS_JITTER_PENDING
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
+from distcron_app.workers.attempts.results import exact_text
 
 # This limit ends endless chains. Validation rejects cycles, but links that were written without
 # validation may contain one.

@@ -207,6 +207,7 @@ def _this_process(
         heartbeat_at=DatabaseNow(),
         expires_at=DatabaseNow(_lease(config)),
         slots=config.slots,
+        task_slots=config.task_slots,
         drain_seconds=config.long_drain_seconds,
         queues=list(config.queues),
         jobs=registry.names(),

@@ -39,7 +39,7 @@ from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_named_level
 from distcron_app.platforms import after_fork
-lazy from distcron_app.runtime import lock_signals
+lazy from distcron_app.runtime import signals
 
 logger = logging.getLogger("distcron.locks")
 
@@ -236,7 +236,7 @@ class NamedLock:
                 if self.busy == "raise":
                     raise
                 logger.info("lock_busy name=%r holder=%r skipped=1", self.name, error.holder)
-                lock_signals.lock_skipped.send(sender=None)
+                signals.lock_skipped.send(sender=None)
                 return None  # type: ignore[return-value]
             try:
                 return function(*args, **kwargs)
@@ -363,7 +363,7 @@ class NamedLock:
         held._backend.disconnect_if_idle()
         if held.lost:
             logger.warning("lock_left_after_loss name=%r cause=%r", held.name, held.cause)
-            lock_signals.lock_lost.send(sender=None)
+            signals.lock_lost.send(sender=None)
 
 
 class _Renewer:
@@ -551,7 +551,7 @@ def attempt_suffix(run_id: int, fencing_token: int) -> str:
 
 
 def _current_attempt() -> str:
-    answers = lock_signals.job_wanted.send(sender=None)
+    answers = signals.job_wanted.send(sender=None)
     job: Any = next((answer for _receiver, answer in answers if answer), None)
     return attempt_suffix(job.run_id, job.fencing_token) if job else ""
 

@@ -674,7 +674,7 @@ class Migration(migrations.Migration):
                     "kill_grace_seconds",
                     models.PositiveSmallIntegerField(
                         default=10,
-                        help_text="Time to exit after a timeout or cancellation. A separate process gets SIGTERM halfway through, and is killed with its children at the end. Enter 0 to kill it immediately.",
+                        help_text="Time to exit after a timeout or cancellation. The job's process gets SIGTERM halfway through, and is killed with its children at the end. Enter 0 to kill it immediately.",
                         verbose_name="stop grace period (seconds)",
                     ),
                 ),
@@ -687,7 +687,7 @@ class Migration(migrations.Migration):
                     models.CharField(
                         choices=distcron_app.models.policies.Policies.Isolation.pairs,
                         default="shared",
-                        help_text="A separate process can be killed and given a memory limit; a thread can only be asked to stop. Nodes always use a separate process for a job with a timeout.",
+                        help_text="A reused process starts sooner, and keeps global variables between runs. Only a new process can have a memory limit.",
                         max_length=10,
                         verbose_name="isolation",
                     ),
@@ -696,7 +696,7 @@ class Migration(migrations.Migration):
                     "memory_limit_mb",
                     models.PositiveIntegerField(
                         blank=True,
-                        help_text="Requires a separate process. Leave blank for no limit.",
+                        help_text="Requires a new process for each attempt. Leave blank for no limit.",
                         null=True,
                         verbose_name="memory limit (MB)",
                     ),

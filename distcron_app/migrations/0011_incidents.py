@@ -5,7 +5,6 @@ from django.db import migrations, models
 
 import distcron_app.database.instants
 import distcron_app.models.incidents
-import distcron_app.models.isolation
 
 
 class Migration(migrations.Migration):
@@ -74,10 +73,7 @@ class Migration(migrations.Migration):
                 ),
                 (
                     "reason",
-                    models.CharField(
-                        choices=distcron_app.models.isolation.IsolatedSchedule.Reason.pairs,
-                        max_length=20,
-                    ),
+                    models.CharField(max_length=20),
                 ),
                 ("crash_id", models.UUIDField(null=True)),
                 ("expires_at", distcron_app.database.instants.InstantField(null=True)),

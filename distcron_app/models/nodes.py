@@ -12,6 +12,7 @@ from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.node_controls import NodePause
 from distcron_app.text.language import gettext_lazy as _
+lazy from distcron_app.jobs.workloads import Workload
 lazy from distcron_app.locks import wakeup_pipes
 
 # The error of the runs that were lost with a node in ``killed_while_draining()``. It is stored in
@@ -145,6 +146,8 @@ class Node(PrimaryModel):
     # The names in the node's job registry.
     jobs = models.JSONField(_("jobs"), null=True, blank=True, editable=False)
     slots = models.PositiveIntegerField(_("slots"), default=0)
+    # None in the stored rows of releases before 0.11.0, whose tasks had as many as ``slots``.
+    task_slots = models.PositiveIntegerField(null=True, editable=False)
     running = models.PositiveIntegerField(_("running"), default=0)
     tick_lag_ms = models.IntegerField(_("loop lag (ms)"), default=0)
     clock_offset_ms = models.IntegerField(_("clock offset (ms)"), default=0)
@@ -236,6 +239,9 @@ class Node(PrimaryModel):
         except for a Celery worker.
         """
         return self.running if self.is_celery else min(self.running, self.slots)
+
+    def slots_for(self, workload: Workload) -> int:
+        return (workload.has_calls and self.task_slots) or self.slots
 
     @property
     def cannot_alert(self) -> bool:

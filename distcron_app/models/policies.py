@@ -90,8 +90,8 @@ class Policies(PrimaryModel):
         NONE = "none", _("no jitter")
 
     class Isolation(Choices):
-        SHARED = "shared", _("thread in a shared worker")
-        OWN = "own", _("separate process")
+        SHARED = "shared", _("reused process")
+        OWN = "own", _("new process for each attempt")
 
     overlap = models.CharField(
         _("overlap policy"),
@@ -233,7 +233,7 @@ class Policies(PrimaryModel):
         _("stop grace period (seconds)"),
         default=10,
         help_text=_(
-            "Time to exit after a timeout or cancellation. A separate process gets SIGTERM "
+            "Time to exit after a timeout or cancellation. The job's process gets SIGTERM "
             "halfway through, and is killed with its children at the end. Enter 0 to kill "
             "it immediately."
         ),
@@ -245,16 +245,15 @@ class Policies(PrimaryModel):
         choices=Isolation.pairs,
         default=Isolation.SHARED,
         help_text=_(
-            "A separate process can be killed and given a memory limit; a thread can only "
-            "be asked to stop. Nodes always use a separate process for a job with a "
-            "timeout."
+            "A reused process starts sooner, and keeps global variables between runs. "
+            "Only a new process can have a memory limit."
         ),
     )
     memory_limit_mb = models.PositiveIntegerField(
         _("memory limit (MB)"),
         null=True,
         blank=True,
-        help_text=_("Requires a separate process. Leave blank for no limit."),
+        help_text=_("Requires a new process for each attempt. Leave blank for no limit."),
     )
     max_recoveries = models.PositiveSmallIntegerField(
         _("maximum crash recoveries"),
@@ -368,8 +367,9 @@ class Policies(PrimaryModel):
     def is_killable(self) -> bool:
         """Return whether these policies put the job in a process that a node can kill."""
         has_timeout = bool(self.run_timeout_seconds or self.total_timeout_seconds)
-        is_separate = has_timeout or self.isolation == self.Isolation.OWN
-        return is_separate and self.queue not in get_config().celery_queues
+        config = get_config()
+        is_separate = has_timeout or self.isolation == self.Isolation.OWN or config.threads == 1
+        return is_separate and self.queue not in config.celery_queues
 
     @property
     def active_limit(self) -> int | None:
@@ -455,8 +455,8 @@ def _limit_errors(policies: Policies) -> dict[str, list[Any]]:
         and policies.queue in get_config().celery_queues
     ):
         message = _(
-            "Queue %(queue)s runs on Celery, which cannot start a separate process. "
-            "Select a shared worker or another queue."
+            "Queue %(queue)s runs on Celery, which cannot start a new process for each attempt. "
+            "Select a reused process or another queue."
         )
         errors["isolation"] = [message % {"queue": policies.queue}]
     if policies.memory_limit_mb is None:
@@ -465,8 +465,8 @@ def _limit_errors(policies: Policies) -> dict[str, list[Any]]:
     if policies.isolation != policies.Isolation.OWN:
         errors["memory_limit_mb"] = [
             _(
-                "A memory limit requires a separate process. Change the isolation, or "
-                "leave this blank."
+                "A memory limit requires a new process for each attempt. Change the isolation, "
+                "or leave this blank."
             )
         ]
     elif not minimum <= policies.memory_limit_mb <= maximum:

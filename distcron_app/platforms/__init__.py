@@ -27,6 +27,9 @@ else:
 
 # Windows has no SIGKILL. There, this number stands for terminating a process.
 SIGKILL = 9
+# The environment for child processes. Without it, Python buffers its output to a pipe, so the
+# output would arrive late, and be lost if the run is stopped.
+UNBUFFERED = {"PYTHONUNBUFFERED": "1"}
 
 
 def signals_named(*names: str) -> set[signal.Signals]:

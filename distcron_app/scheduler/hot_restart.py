@@ -4,7 +4,7 @@ The parent process has no database connection, so the node relays requests and r
 
 1. The node finds a request in the database, and reports ``restart`` to its parent. After SIGHUP,
    the parent sends ``hangup``, and the node first stores a request itself.
-2. The parent starts a new node, which ends the request and is ready after its first sweep.
+2. The parent starts a new node, which ends the request and is ready once its workers are.
 3. The parent sends ``retire`` to the old node. If the new one has failed, it sends ``failed``
    instead. The old node then stores the error, and reports ``failed_restart`` for the alert.
 
@@ -23,15 +23,16 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from distcron_app.database.rejections import escaped
-from distcron_app.jobs.execution.error_text import exception_line
-from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import node_controls, nodes
-from distcron_app.models import Node
+from distcron_app.models import Node, Run
 from distcron_app.operations.nodes import restart_node
 from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
+from distcron_app.workers.attempts.error_text import exception_line
+from distcron_app.workers.output.capture import clean_text
 
 # To learn why a new release failed to load, the parent loads it again under "python -i". This
 # matches what that mode appends to stderr (a traceback for a plain exit, and its prompts), so that
@@ -110,9 +111,14 @@ class RestartRelay:
                     restart_node(node, reason="SIGHUP", actor="distcron", via="scheduler")
             inbox.popleft()
 
-    def check_requests(self) -> None:
-        """Ask the parent for a new node if a request is pending."""
+    def check_requests(self, warm_up: Callable[[int], bool]) -> None:
+        """Ask the parent for a new node if a request is pending.
+
+        A new node takes over only once ``warm_up`` has workers for the old one's number of tasks.
+        """
         link = self._link
+        if self.is_candidate and not warm_up(self._task_count()):
+            return
         if not self._has_begun:
             if link.restart_id is not None:
                 node_controls.end_restarts(link.parent_id, link.restart_id)
@@ -139,6 +145,12 @@ class RestartRelay:
             return
         link.report(restart={"id": pending[-1].pk, "drain_seconds": min(limits, default=None)})
         self.is_waiting = True
+
+    def _task_count(self) -> int:
+        if not TASKS.is_used:
+            return 0
+        runs = Run.objects.of(TASKS).executing().filter(node__parent_id=self._link.parent_id)
+        return max(1, runs.count())
 
     def _refusal(self) -> str:
         family = Node.objects.leased().filter(parent_id=self._link.parent_id)

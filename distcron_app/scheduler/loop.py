@@ -50,13 +50,17 @@ from distcron_app.scheduler.runs.supervisor import RunSupervisor, SpawningSuperv
 from distcron_app.scheduler.sent_tasks import TaskTracker
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
-from distcron_app.scheduler.workers.events import (
+from distcron_app.workers.events import (
     GROWTH_MARK,
     PoolBroken,
     describe_fault,
     describe_growth,
+    describe_memory_shortage,
 )
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.workers.node_side.pool import ProcessPool
+
+# How often a node logs that it lacks memory.
+_MEMORY_LOG_SECONDS = 600.0
 
 
 class Scheduler:
@@ -121,6 +125,7 @@ class Scheduler:
         self._is_paused = False
         self._has_swept = True
         self._has_backlog = False
+        self._memory_log_at = 0.0
         self._housekeeping_seconds = 0.0
 
     def report_code(self, state: CodeState) -> None:
@@ -320,6 +325,7 @@ class Scheduler:
         notifier = self._sweeper.notifier
         problems = [notifier.problem(), self._copy.problem, notifier.report_faults(faults), alert]
         problems += (claimer.failures.cause for claimer in self._claimers)
+        problems.append(self._memory_problem())
         if self._restarts:
             problems.append(self._restarts.problem)
         # Put the warning about a worker's growing memory last, because the doctor command splits
@@ -341,6 +347,16 @@ class Scheduler:
                 database=self._health.database_error or "up",
                 locks=self._health.lock_errors or "up",
             )
+
+    def _memory_problem(self) -> str:
+        """Return why runs wait although slots are free, or ""."""
+        if not any(each.lacks_memory for each in self._supervisor.slots_by_workload.values()):
+            return ""
+        megabytes, now = round(self._pool.process_mb), self._session.clock.monotonic()
+        if now >= self._memory_log_at:
+            self._memory_log_at = now + _MEMORY_LOG_SECONDS
+            self._log("memory_full", running=self._pool.in_flight, process_mb=megabytes)
+        return describe_memory_shortage(megabytes)
 
     def _flush(self) -> None:
         self._session.save_flags()
@@ -402,9 +418,6 @@ class Scheduler:
             self._log("clock_stepped", seconds=round(seconds, 1))
             self._sweeper.clock_stepped()
         self._supervisor.drop_waiting(session.apply_cancellations())
-        self._blocked_steps.call(
-            "isolation", lambda: self._supervisor.isolation.sync(heartbeat.database_time()), None
-        )
         known_runs = session.runs.ids | self._publisher.in_flight
         if self._shutdown.is_retired:
             # A retired node's settings and jobs are outdated, so it leaves housekeeping and alerts
@@ -433,7 +446,7 @@ class Scheduler:
             self._log("drain_asked")
             self._shutdown.begin_drain()
         if self._restarts:
-            self._restarts.check_requests()
+            self._restarts.check_requests(self._pool.warm_up)
         return result.has_backlog
 
     def _apply_maintenance_mode(self, mode: Maintenance | None) -> None:

@@ -30,11 +30,7 @@ from distcron_app.database.limits import response_deadline
 from distcron_app.database.rejections import write_apart
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution import error_text, results
-from distcron_app.jobs.execution.caveats import RESULT_CUT
-from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.middleware import task_observers
-from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.masking import find_secrets, secrets_masker
 from distcron_app.jobs.sending import celery_tasks, django_tasks
 from distcron_app.jobs.sending.celery_app import project_app
@@ -46,6 +42,10 @@ from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label
 from distcron_app.scheduler.session import NodeSession
+from distcron_app.workers.attempts import error_text, results
+from distcron_app.workers.attempts.caveats import RESULT_CUT
+from distcron_app.workers.attempts.failure_log import FailureRecord
+from distcron_app.workers.output.capture import clean_text
 
 type Reader = Callable[[], TaskOutcome | None]
 

@@ -12,7 +12,6 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.connection import atomic
-from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
@@ -26,6 +25,7 @@ from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_text import run_fields, start_fields
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
+from distcron_app.workers.attempts.placement import Placement
 
 
 class Executor(Protocol):

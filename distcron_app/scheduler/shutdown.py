@@ -15,7 +15,6 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle
 from distcron_app.conf.defaults import CANCEL_GRACE_SECONDS
 from distcron_app.database.error_kinds import is_outage
-from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.repairs.recovery import can_recover
 from distcron_app.models import Run, Schedule
@@ -25,7 +24,8 @@ from distcron_app.scheduler.runs.assignments import killed_after_timeout, log_fa
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.workers.attempts.error_text import with_statement_hint
+from distcron_app.workers.node_side.pool import ProcessPool
 
 # After the drain period, a node has this long to stop its jobs and to record that.
 _EXIT_SECONDS = 15.0

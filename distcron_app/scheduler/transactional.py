@@ -31,10 +31,10 @@ from distcron_app.database.identity import SERVER_SQL
 from distcron_app.database.sqlite import reserving_writes
 from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.execution.runner import Assignment, OutcomeFields, error_fields
 from distcron_app.lifecycle import Finished
 from distcron_app.locks.advisory import TransactionLock
 from distcron_app.models import Run
+from distcron_app.workers.attempts.runner import Assignment, OutcomeFields, error_fields
 
 logger = logging.getLogger("distcron.transactional")
 

@@ -17,13 +17,13 @@ from django.db import connections
 from distcron_app.database import tenants
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
-from distcron_app.jobs.output import capture
 from distcron_app.jobs.secrets.masking import masker
 from distcron_app.jobs.task_calls import tenant_of
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run
 from distcron_app.task_backend import execution, results
 from distcron_app.task_backend.framework import has_receivers
+from distcron_app.workers.output import capture
 
 logger = logging.getLogger("distcron.tasks")
 

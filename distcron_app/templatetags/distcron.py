@@ -24,7 +24,6 @@ from distcron_app.conf.routes import admin_url, page_url, period_query
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands import command_names
-from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.history.shutdowns import translate_error
@@ -43,6 +42,7 @@ from distcron_app.text.formatting import (
 )
 from distcron_app.text.language import page_language, site_language
 from distcron_app.timetable.text.phrases import data_size, format_day, group_digits
+from distcron_app.workers.output.redraws import apply_redraws
 lazy from distcron_app.lifecycle import nodes as node_states
 lazy from distcron_app.locks.base import LockInfo
 lazy from distcron_app.queries.run_explanations import output, states, tasks, upcoming

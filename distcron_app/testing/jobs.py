@@ -17,13 +17,13 @@ from distcron_app.conf import get_config
 from distcron_app.jobs.commands.command_line import keeping_argv
 from distcron_app.jobs.commands.command_names import command_arguments, is_command
 from distcron_app.jobs.context import TIMEOUT, EarlierAttempt, JobContext, ParentRun
-from distcron_app.jobs.execution import runner
-from distcron_app.jobs.execution.error_text import members
-from distcron_app.jobs.execution.results import with_real_result
-from distcron_app.jobs.execution.runner import Assignment, Outcome
-from distcron_app.jobs.output import capture
 from distcron_app.jobs.references import JobReference, find_job
 from distcron_app.scheduler.transactional import run_in_transaction
+from distcron_app.workers.attempts import runner
+from distcron_app.workers.attempts.error_text import members
+from distcron_app.workers.attempts.results import with_real_result
+from distcron_app.workers.attempts.runner import Assignment, Outcome
+from distcron_app.workers.output import capture
 
 
 @dataclasses.dataclass(kw_only=True, eq=False)
@@ -134,6 +134,7 @@ def execute(assignment: Assignment, context: JobContext) -> tuple[Outcome, BaseE
             assignment._replace(memory_limit_mb=None),
             context=context,
             output_limit_bytes=get_config().output_limit_bytes,
+            is_alone=True,
             transact=run_in_transaction,
             observe=raised.append,
             # Leave the connections as they are. They belong to the test, which may also have

@@ -11,7 +11,6 @@ from django.db.models import Min, QuerySet
 from distcron_app import lifecycle, schedules, signals
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
-from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, node_controls, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent
@@ -26,10 +25,11 @@ from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
-from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.jobs import commit_callbacks, execute, without_redis
 from distcron_app.transfer.task_schedules import store_task_schedules
+from distcron_app.workers.attempts.runner import Outcome
+from distcron_app.workers.events import Checkpointed, Progressed
 
 # The maximum number of attempts per call. It ends a test whose job keeps queuing itself, or whose
 # period is far too long.

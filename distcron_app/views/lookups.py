@@ -9,11 +9,7 @@ from distcron_app.queries.history.run_search import with_schedule_and_node
 
 
 def schedule_or_404(schedule_id: int) -> Schedule:
-    schedule = (
-        Schedule.objects.select_related("calendar", "automatic_isolation")
-        .filter(pk=schedule_id)
-        .first()
-    )
+    schedule = Schedule.objects.select_related("calendar").filter(pk=schedule_id).first()
     if schedule is None:
         raise Http404(_("Schedule %s does not exist. It may have been deleted.") % schedule_id)
     return schedule

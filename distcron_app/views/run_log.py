@@ -10,11 +10,11 @@ from django.utils.translation import ngettext
 
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.filters import LogFilters
-from distcron_app.jobs.output import output_lines
 from distcron_app.models import Run, RunOutput
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.lookups import run_not_found
 from distcron_app.views.page import FAST_POLL_SECONDS, SLOW_POLL_SECONDS, Page
+from distcron_app.workers.output import output_lines
 
 # The filter form is collapsed for a finished run whose output has at most this many lines.
 _SHORT_LINES = 20

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.scheduler.workers.node_side.pool import MAX_STARTING
-from distcron_app.scheduler.workers.processes import process_children
-from distcron_app.scheduler.workers.spawning import loading_limit
+from distcron_app.workers.node_side.pool import MAX_STARTING
+from distcron_app.workers.processes import process_children
+from distcron_app.workers.spawning import loading_limit
 
 JOBS = (Path(__file__).parent / "sources/fresh_jobs.py").read_text()
 LOADING_LIMIT = min(MAX_STARTING, loading_limit())
@@ -19,7 +19,7 @@ ALERTS = """
     MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))
     DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1)
 """
-OTHER_VERSION = "from distcron_app.scheduler.workers import wire as o; o._PROTOCOL = 'other'"
+OTHER_VERSION = "from distcron_app.workers import wire as o; o._PROTOCOL = 'other'"
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from uv import find_uv_bin
 
-from distcron_app.scheduler.workers.processes import process_children
+from distcron_app.workers.processes import process_children
 from tests.hosts.hot_releases import Releases
 from tests.hosts.web import is_listening
 from tests.hosts.with_server import assert_exits, get, nodes, wait_for_sleep

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from distcron_app.scheduler.workers.processes import process_children
+from distcron_app.workers.processes import process_children
 
 JOBS = (Path(__file__).parent / "sources/fresh_jobs.py").read_text()
 # Unlike its workers, the node is never held up while it loads.

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from distcron_app.scheduler.workers.processes import process_children
+from distcron_app.workers.processes import process_children
 from tests.docs import code_blocks
 from tests.hosts.databases import create_database
 from tests.hosts.web import Browser, create_admin

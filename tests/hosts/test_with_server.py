@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from distcron_app.scheduler.workers.processes import process_children
+from distcron_app.workers.processes import process_children
 from tests.docs import code_blocks, example
 from tests.hosts.web import Browser, is_listening
 from tests.hosts.with_server import (

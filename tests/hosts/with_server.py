@@ -7,7 +7,7 @@ import shlex
 import subprocess
 from pathlib import Path
 
-from distcron_app.scheduler.workers.processes import process_children
+from distcron_app.workers.processes import process_children
 from tests.docs import ROOT, code_blocks
 from tests.hosts.environments import Environment
 from tests.hosts.project import TIMEOUT

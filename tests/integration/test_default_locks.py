@@ -13,9 +13,9 @@ from django.db import connection
 from distcron_app.checks.doctor.nodes import _host_local_backend
 from distcron_app.conf import get_config
 from distcron_app.errors import LockNotAcquired, LockUnavailable
-from distcron_app.jobs.execution import caveats
 from distcron_app.locks import database, levels, lock
 from distcron_app.locks.project_files import project_backend
+from distcron_app.workers.attempts import caveats
 from tests.integration.schedulerctl import ctl
 
 NAME = "name:export"

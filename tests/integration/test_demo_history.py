@@ -8,11 +8,11 @@ from django.db.models import Sum
 
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import Run, RunDay, RunOutput, RunTotal, Schedule
 from distcron_app.queries.cluster.nodes import deployments_since, read_membership
+from distcron_app.workers.attempts.runner import Assignment, execute
 from project.demo.history import DAYS, OUTPUT, create_sample_history
 from project.demo.schedules import HEARTBEAT, seed
 from project.demo.tally import Tally

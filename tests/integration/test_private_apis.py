@@ -37,8 +37,6 @@ from distcron_app.database.reuse import hooks
 from distcron_app.forms.overrides import OverrideForm
 from distcron_app.jobs import inspection
 from distcron_app.jobs.commands import command_line, command_parser
-from distcron_app.jobs.execution import connections as job_connections
-from distcron_app.jobs.output import capture
 from distcron_app.jobs.sending import celery_app
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
@@ -46,12 +44,13 @@ from distcron_app.models import Run, Schedule
 from distcron_app.runtime import private_apis
 from distcron_app.scheduler.celery import jobs
 from distcron_app.scheduler.liveness import watchdog
-from distcron_app.scheduler.logging import log_records
-from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.task_backend import framework
 from distcron_app.testing import run_job
 from distcron_app.transfer.other_schedulers import calls, celery_beat_tasks
 from distcron_app.transfer.other_schedulers.scheduler_tables import UnsupportedRow
+from distcron_app.workers.attempts import connections as job_connections
+from distcron_app.workers.fork_safety import forking
+from distcron_app.workers.output import capture, log_records
 from tests.capture import uninstall_capture
 from tests.celery_apps import forget_celery_apps
 from tests.code import Code

@@ -6,7 +6,7 @@ import signal
 import time
 from collections import Counter
 
-from distcron_app.scheduler.workers.processes import process_children
+from distcron_app.workers.processes import process_children
 from tests.hosts.databases import create_database
 from tests.hosts.hot_releases import Releases
 from tests.processes import working_in

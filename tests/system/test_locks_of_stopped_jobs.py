@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from distcron_app.scheduler.workers.processes import ProcessTable
+from distcron_app.workers.processes import ProcessTable
 from tests.system.cluster import next_second
 from tests.system.scenarios import wait
 from tests.system.schedulerctl import ctl

@@ -86,19 +86,18 @@ def evaluate_database(info: DatabaseInfo) -> list[Finding]:
 
 
 def evaluate_connections(
-    info: DatabaseInfo, slots: Sequence[int], *, idle_count: int = 0, has_alerts: bool = False
+    info: DatabaseInfo, slots: Sequence[int], *, has_alerts: bool = False
 ) -> list[Finding]:
     """Warn if the nodes could exceed the connection limit. ``slots`` has one entry per node.
 
-    Each busy slot needs a connection. ``idle_count`` is how many idle connections workers may keep
-    in addition, up to one per slot. With ``has_alerts``, each node keeps one more connection for
+    Each busy slot needs a connection. With ``has_alerts``, each node keeps one more connection for
     sending alerts.
     """
     limit = info.number("max_connections") - info.number("superuser_reserved_connections")
     if limit <= 0:
         return []
     per_node = _CONNECTIONS_PER_NODE + has_alerts
-    required = sum(slots) + min(idle_count, sum(slots)) + per_node * len(slots)
+    required = sum(slots) + per_node * len(slots)
     used = info.number("used_connections")
     params = {
         "limit": group_digits(limit),
@@ -113,7 +112,7 @@ def evaluate_connections(
             "database.connections",
             text,
             consequence=_("Nodes and jobs fail or wait when no connection is available."),
-            fix=_("Increase max_connections, or decrease PROCESSES and THREADS."),
+            fix=_("Increase max_connections, or decrease PROCESSES and TASK_PROCESSES."),
         )
     ]
 

@@ -27,7 +27,7 @@ from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 from distcron_app.queries.locks.foreign import CERTAIN_MS, foreign_locks, without_run
 from distcron_app.queries.locks.types import SESSION_BACKENDS
 from distcron_app.queries.monitoring.stalls import Lateness, classify_schedules
-from distcron_app.scheduler.workers.events import GROWTH_MARK
+from distcron_app.workers.events import GROWTH_MARK
 
 CLOCK_WARNING_MS = 1000
 _POLL_SECONDS = 0.5

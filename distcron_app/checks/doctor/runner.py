@@ -22,7 +22,7 @@ from distcron_app.checks.doctor.nodes import (
 )
 from distcron_app.checks.doctor.notifications import check_alerting, check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
-from distcron_app.checks.doctor.schedules import check_schedules, count_in_separate_processes
+from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.checks.doctor.shutdown import check_killed_drains, check_long_jobs, check_shutdown
 from distcron_app.checks.doctor.timing import check_trigger, evaluate_timing
 from distcron_app.clock import Clock
@@ -112,22 +112,18 @@ def _check_tables(config: Config, info: DatabaseInfo, offset: float) -> list[Fin
 def _all_slots(node: Node) -> int:
     """Return a node's slots, of which it has a set for each workload in its code."""
     workloads = {SCHEDULES, *map(workload_of, () if node.is_celery else node.jobs or ())}
-    return int(node.slots * len(workloads))
+    return sum(map(node.slots_for, workloads))
 
 
 def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> list[Finding]:
     members = read_membership()
     alive = members.live
     growth = take_growth_warnings(alive)
-    # Some jobs run in a separate process with its own connection. While such a job uses a slot, a
-    # shared worker may still hold the idle connection that it opened for that slot. Count one extra
-    # for each such schedule.
-    idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
     slots = [node.busy_slots if node.retired_at else _all_slots(node) for node in alive]
     offsets = [(node.name, node.clock_offset_ms) for node in alive if not node.retired_at]
     has_alerts = config.ping_url or has_recipients(config)
     return [
-        *evaluate_connections(info, slots, idle_count=idle_count, has_alerts=bool(has_alerts)),
+        *evaluate_connections(info, slots, has_alerts=bool(has_alerts)),
         *evaluate_clocks([(_("this host"), offset_ms), *offsets]),
         *check_nodes(config, members, vendor=info.vendor),
         *node_warnings.node_findings(members, node_warnings.OTHER_SETTINGS),

@@ -4,7 +4,7 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 
-from django.db.models import Count, Q, QuerySet
+from django.db.models import Count, QuerySet
 from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.environments import check_environment, check_stranded_tasks
@@ -14,7 +14,6 @@ from distcron_app.database.connection import is_separate
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs import registry
-from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
@@ -89,17 +88,6 @@ def check_schedules(config: Config) -> list[Finding]:
         return findings + others
     text = _("%d in total, none invalid or overdue") % live.of(SCHEDULES).count()
     return [Finding.ok("schedules.state", text), *others]
-
-
-def count_in_separate_processes() -> int:
-    """Count the active schedules whose fields require a separate process."""
-    needs_process = (
-        Q(isolation=Schedule.Isolation.OWN)
-        | Q(job=MANAGEMENT_COMMAND)
-        | Q(run_timeout_seconds__isnull=False)
-        | Q(total_timeout_seconds__isnull=False)
-    )
-    return Schedule.objects.here().filter(needs_process, state=Schedule.State.ACTIVE).count()
 
 
 def _fix_in_code(schedule: Schedule) -> str:

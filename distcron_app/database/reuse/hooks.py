@@ -3,6 +3,7 @@
 import logging
 import math
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 from django.db import connections
@@ -22,6 +23,8 @@ logger = logging.getLogger("distcron.runner")
 # connection during a long job, and resetting it would then hang and delay the job's outcome.
 MAX_AGE_SECONDS = 60.0
 
+type Connect = Callable[[Any, dict[str, Any]], Any]
+
 _SESSION_CLASSES: dict[tuple[str, str], type[Session]] = {
     ("postgresql", "psycopg"): PsycopgSession,
     ("postgresql", "psycopg2"): Psycopg2Session,
@@ -34,10 +37,12 @@ _SESSION_CLASSES: dict[tuple[str, str], type[Session]] = {
 class ConnectionHooks:
     """Makes one Django connection reuse idle sessions instead of opening new ones.
 
-    It overrides backend methods on the instance, leaving the class unchanged.
+    It overrides backend methods on the instance, leaving the class unchanged. ``connect`` takes the
+    place of the backend's ``get_new_connection()``.
     """
 
-    def __init__(self, connection: Any, idle: IdleSessions) -> None:
+    def __init__(self, connection: Any, idle: IdleSessions, connect: Connect) -> None:
+        self._connect = connect
         self._connection = connection
         self._backend = type(connection)
         self._idle = idle
@@ -91,7 +96,7 @@ class ConnectionHooks:
         del connections[alias]
         if self._execute_wrappers:
             connections[alias].execute_wrappers = list(self._execute_wrappers)
-            ConnectionHooks(connections[alias], self._idle).install()
+            ConnectionHooks(connections[alias], self._idle, self._connect).install()
 
     def _take_or_open(self, conn_params: dict[str, Any]) -> Any:
         connection = self._connection
@@ -106,7 +111,7 @@ class ConnectionHooks:
         return session.raw
 
     def _open(self, params: dict[str, Any]) -> Any:
-        raw = self._backend.get_new_connection(self._connection, dict(params))
+        raw = self._connect(self._connection, dict(params))
         self._session = None
         kind = self._session_class
         if kind and self._idle.is_available and has_private(raw, *kind.private_attributes):

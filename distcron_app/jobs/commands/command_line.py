@@ -15,8 +15,7 @@ from django.core.management import BaseCommand, CommandError, get_commands, load
 from django.db import connections
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.context import is_in_event_loop
-from distcron_app.jobs.output import capture
+from distcron_app.jobs.context import is_in_event_loop, write_output
 from distcron_app.runtime.private_apis import has_private
 
 # These options are dropped, because they would let a schedule editor load any code in the worker or
@@ -121,7 +120,7 @@ def run_command_line(name: str, args: Sequence[str]) -> bool:
             "manage.py %s: run_from_argv() is skipped, because it would close the open "
             "transaction. Use a delivery other than transactional if the command needs it."
         )
-        capture.write(f"{note % name}\n")
+        write_output(f"{note % name}\n")
         return False
     command = load_command(name)
     if "--" in args and _is_parsed(command, name, args):

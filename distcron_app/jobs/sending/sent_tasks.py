@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.output import capture
+from distcron_app.jobs.context import write_output
 
 _SENT_ONLY = "sent only"
 
@@ -46,7 +46,7 @@ class SentTask:
             message = _("Nothing was sent: %(task)s returned the existing task %(task_id)s.")
         else:
             message = _("Sent the task %(task)s with the ID %(task_id)s.")
-        capture.write(message % fields + "\n")
+        write_output(message % fields + "\n")
         return {"outcome": _SENT_ONLY, **fields}
 
     @classmethod
@@ -71,7 +71,7 @@ class SentTask:
 def report_not_sent(task: str) -> dict[str, Any]:
     """Write to the run's output that there is no task to wait for, and return the job's result."""
     message = _("Nothing was sent: the class of %s declined, as it may for a duplicate.")
-    capture.write(message % task + "\n")
+    write_output(message % task + "\n")
     return {"outcome": "not sent", "task": task}
 
 

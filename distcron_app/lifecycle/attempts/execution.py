@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from distcron_app.jobs.execution.placement import Placement
 from distcron_app.lifecycle.attempts.output import Tokens, add_details
 from distcron_app.models import Run, Schedule
+from distcron_app.workers.attempts.placement import Placement
 
 # Keys in the details of a run.
 EXECUTION = "execution"

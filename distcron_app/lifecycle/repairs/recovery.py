@@ -18,7 +18,6 @@ from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
 from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned, requeue, tokens_of
@@ -36,6 +35,7 @@ from distcron_app.models import (
     ended_attempt,
 )
 from distcron_app.models.nodes import KILLED_IN_DRAIN
+from distcron_app.workers.attempts.failure_log import FailureRecord
 
 # Runs per transaction. The next sweep handles the rest.
 _BATCH = 500

@@ -12,10 +12,10 @@ from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.jobs.execution.error_text import ERROR_LENGTH
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
+from distcron_app.workers.attempts.error_text import ERROR_LENGTH
 
 
 def store_reduced(report: Finished, cause: str, write: Callable[[Finished], object]) -> bool:

@@ -20,8 +20,8 @@ from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.platforms import IS_POSIX, native, signals_named
 from distcron_app.platforms.stop_signals import exit_on_stop_signals
 from distcron_app.scheduler.logging.log_relay import LogRelay
-from distcron_app.scheduler.workers.spawning import import_urlconf, run_if_worker
-from distcron_app.scheduler.workers.worker_signals import do_nothing
+from distcron_app.workers.spawning import import_urlconf, run_if_worker
+from distcron_app.workers.worker_signals import do_nothing
 
 # These imports are lazy, because a spawned worker also imports this module and needs none of them.
 lazy from distcron_app.management.cli import arguments
@@ -35,7 +35,7 @@ EXAMPLES = """
   python manage.py runscheduler
   python manage.py runscheduler --hot-restart
   python manage.py runscheduler --fresh
-  python manage.py runscheduler --processes 4 --threads 8 --log json
+  python manage.py runscheduler --processes 8 --task-processes 4 --log json
   python manage.py runscheduler --queues default,reports
   python manage.py runscheduler --sleep --with "gunicorn mysite.wsgi"
   python manage.py runscheduler --reload --with "python manage.py runserver"
@@ -93,8 +93,15 @@ class Command(BaseCommand):
             help=_("for one host: exit between runs, and leave a small process that waits"),
         )
         count = arguments.integer_between(1, 256)
-        parser.add_argument("--processes", type=count, help=_("number of worker processes"))
-        parser.add_argument("--threads", type=count, help=_("number of threads per worker process"))
+        parser.add_argument("--processes", type=count, help=_("maximum number of worker processes"))
+        parser.add_argument(
+            "--task-processes", type=count, help=_("maximum number of worker processes for tasks")
+        )
+        parser.add_argument(
+            "--threads",
+            type=count,
+            help=_("runs at once in each process, if all jobs are thread-safe (default: 1)"),
+        )
         parser.add_argument(
             "--queues",
             type=_queues,

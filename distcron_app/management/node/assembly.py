@@ -9,14 +9,14 @@ import logging
 import os
 import platform
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any, TextIO, cast
 from uuid import UUID
 
 import django
 from django.conf import settings
 from django.core.management.base import CommandError, OutputWrapper
-from django.db import DatabaseError, InterfaceError, OperationalError, connections
+from django.db import DatabaseError, InterfaceError, OperationalError
 from django.utils import formats
 from django.utils.translation import gettext as _
 
@@ -28,12 +28,17 @@ from distcron_app.checks.doctor.shutdown import server_stop_seconds
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
-from distcron_app.database.connection import connection, database_option, db_alias
+from distcron_app.database.connection import (
+    connection,
+    connection_pool_sizes,
+    database_option,
+    db_alias,
+)
 from distcron_app.database.error_kinds import describe_failure, unapplied_migrations
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import limit_connections, response_deadline
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs.workloads import SCHEDULES, TASKS
+from distcron_app.jobs.workloads import SCHEDULES, TASKS, WORKLOADS
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.base import LockBackend
 from distcron_app.locks.database import pooling_problem
@@ -59,17 +64,11 @@ from distcron_app.scheduler.hot_restart import ParentLink
 from distcron_app.scheduler.liveness.health import wait_for_database
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
-from distcron_app.scheduler.logging.log_records import follow_rotations
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
 from distcron_app.scheduler.sleeping import Sleep, SleepingScheduler
 from distcron_app.scheduler.transactional import run_in_transaction
-from distcron_app.scheduler.workers.events import PoolBroken
-from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
-from distcron_app.scheduler.workers.node_side.startup import start_workers
-from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.text.formatting import format_relative
 from distcron_app.transfer.from_code.deploy_problems import (
     find_problems,
@@ -77,6 +76,12 @@ from distcron_app.transfer.from_code.deploy_problems import (
 )
 from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from distcron_app.transfer.task_schedules import store_task_schedules
+from distcron_app.workers.events import PoolBroken
+from distcron_app.workers.node_side.fresh_pool import FreshPool
+from distcron_app.workers.node_side.pool import ProcessPool
+from distcron_app.workers.node_side.startup import start_workers
+from distcron_app.workers.output.log_records import follow_rotations
+from distcron_app.workers.spawning import worker_command
 
 logger = logging.getLogger("distcron.scheduler")
 
@@ -108,8 +113,9 @@ def run(
         config = _fit_connection_pools(config)
     pool_class = FreshPool if config.worker_start_method == "fresh" else ProcessPool
     pool = pool_class(
-        processes=config.processes,
+        processes={each: each.workers(config) for each in WORKLOADS},
         threads=config.threads,
+        loops=config.loop_workers,
         output_limit_bytes=config.output_limit_bytes,
         transact=run_in_transaction,
         max_runs=config.worker_max_runs,
@@ -291,7 +297,7 @@ def _scheduler_class(config: Config, options: NodeOptions) -> Callable[..., Sche
 
 def _report_ready(config: Config, options: NodeOptions) -> None:
     # In a hot restart, do not report readiness yet. The parent then retires the old node, so
-    # RestartRelay reports it only after the new node's first sweep.
+    # RestartRelay reports it only once the new node has swept and has workers.
     if options.role.restart_id is None:
         system.report_to_parent(options.role.link, ready=True)
     # Tell the parent whom to alert if a later node cannot start. A woken node skips the query for
@@ -326,17 +332,16 @@ def _fit_connection_pools(config: Config) -> Config:
     A job keeps its connection until it ends, so a further one would fail with ``PoolTimeout``. The
     pool is not enlarged instead, because the server may allow no more connections.
     """
-    sizes: dict[int, str] = {}
-    for alias, database in connections.settings.items():
-        pool = database["OPTIONS"].get("pool")
-        if isinstance(pool, Mapping) and pool.get("max_size"):
-            sizes[pool["max_size"]] = alias
+    sizes = connection_pool_sizes()
     threads = min([config.threads, *sizes])
     if threads == config.threads:
         return config
     logger.warning("threads_limited_by_pool alias=%s max_size=%d", sizes[threads], threads)
-    reserved = min(config.reserved_slots, config.processes * threads - 1)
-    return dataclasses.replace(config, threads=threads, reserved_slots=reserved)
+    processes = config.schedule_workers
+    reserved = min(config.reserved_slots, processes * threads - 1)
+    return dataclasses.replace(
+        config, processes=processes, threads=threads, reserved_slots=reserved
+    )
 
 
 def _use_persistent_connections() -> None:
@@ -473,7 +478,9 @@ def print_banner(
     states = _("schedules: %(active)d active, %(paused)d paused, %(invalid)d invalid") % counts
     _note(console, f"{states} · {_describe_workers(config)} · {settings.TIME_ZONE}")
     if tasks := TASKS.jobs:
-        _note(console, _("tasks: %d") % len(tasks))
+        _note(
+            console, _("tasks: %d") % len(tasks) + " · " + _("up to %d at once") % config.task_slots
+        )
     if config.queues:
         _note(console, _("queues: %s") % ", ".join(config.queues))
     if celery:
@@ -536,7 +543,9 @@ def _print_schedules(console: TextConsole) -> None:
 def _describe_workers(config: Config) -> str:
     if config.worker_start_method == "fresh":
         return _("a new process for each run, up to %d at once") % config.slots
-    counts = {"processes": config.processes, "threads": config.threads}
+    if config.threads == 1:
+        return _("one process for each run, up to %d at once") % config.slots
+    counts = {"processes": config.schedule_workers, "threads": config.threads}
     return _("processes: %(processes)d, threads per process: %(threads)d") % counts
 
 

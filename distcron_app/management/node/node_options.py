@@ -34,6 +34,7 @@ class NodeOptions:
     servers: Sequence[str] = ()
     time_limit: float | None = None
     processes: int | None = None
+    task_processes: int | None = None
     threads: int | None = None
     queues: tuple[str, ...] | None = None
     name: str | None = None
@@ -119,6 +120,7 @@ class NodeOptions:
         """Return the settings with the flags applied."""
         overrides: dict[str, Any] = {
             "processes": self.processes,
+            "task_processes": self.task_processes,
             "threads": self.threads,
             "node_name": self.name,
             "drain_seconds": self.drain_seconds,

@@ -29,12 +29,12 @@ from distcron_app.conf.config import get_valid_config
 from distcron_app.database.connection import database_name
 from distcron_app.database.limits import limit_connections, response_deadline
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs.execution.error_text import exception_line, hide_credentials
 from distcron_app.jobs.secrets.masking import find_secrets, mask
 from distcron_app.management.parent import lifeline, posix
 from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.management.parent.plan import ParentLog
 from distcron_app.platforms.origin import Invocation, original_environment, python_command
+from distcron_app.workers.attempts.error_text import exception_line, hide_credentials
 
 # Lazy, because importing these requires configured settings.
 lazy from distcron_app.lifecycle import node_controls

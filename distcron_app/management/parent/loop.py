@@ -21,7 +21,7 @@ from distcron_app.management.parent.plan import ParentLog, Plan
 from distcron_app.management.parent.service import ServiceRelay
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.stop_signals import EXIT_INTERRUPTED, STOP_SIGNALS, StopCounter
-from distcron_app.scheduler.workers.processes import adopt_orphans
+from distcron_app.workers.processes import adopt_orphans
 lazy from distcron_app.management.parent.sources import SourceWatcher
 
 _POLL_SECONDS = 0.5

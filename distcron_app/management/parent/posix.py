@@ -20,7 +20,7 @@ from distcron_app.management.parent import lifeline
 from distcron_app.management.parent.service import PID_VARIABLES
 from distcron_app.platforms import native, signals_named
 from distcron_app.platforms.origin import Invocation
-from distcron_app.scheduler.workers.worker_signals import stop_signals
+from distcron_app.workers.worker_signals import stop_signals
 
 # How long to wait for processes that outlive the server, such as the child of a shell. gunicorn
 # waits as long.

@@ -16,7 +16,7 @@ VARIABLE = "DISTCRON_PARENT"
 
 def _main() -> int:
     # Register empty packages, to skip their __init__.py, which imports Django.
-    for name in ("distcron_app", "distcron_app.scheduler.workers"):
+    for name in ("distcron_app", "distcron_app.workers"):
         sys.modules[name] = package = ModuleType(name)
         package.__path__ = [str(Path(__file__).parents[3].joinpath(*name.split(".")))]
 

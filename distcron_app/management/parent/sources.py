@@ -16,7 +16,7 @@ from django.apps import apps
 from django.conf import settings
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.execution.error_text import is_library
+from distcron_app.runtime.libraries import is_library
 
 _IGNORED_DIRECTORIES = ("__pycache__", "node_modules")
 

@@ -7,10 +7,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import unpack
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.results import secrets_of
-from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets import masking
 from distcron_app.models import ChainStart, Run, RunOutput
+from distcron_app.workers.attempts.results import secrets_of
+from distcron_app.workers.output.capture import clean_text
 
 
 def attempt_output(run: Run, number: int | None) -> str:

@@ -4,9 +4,9 @@ import re
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.execution.error_text import is_library
-from distcron_app.jobs.output.redraws import ANSI_SEQUENCE
 from distcron_app.models import Run
+from distcron_app.runtime.libraries import is_library
+from distcron_app.workers.output.redraws import ANSI_SEQUENCE
 
 _FRAME = re.compile(r'^  File "(?P<path>[^"]*)", line ')
 # Control characters, including bidirectional overrides.

@@ -15,7 +15,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.jobs.concurrency_keys import masked_key
-from distcron_app.jobs.execution import caveats
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.jobs.task_calls import CALL, digest_of, equal_calls_key
 from distcron_app.lifecycle.attempts.output import CAVEATS
@@ -28,6 +27,7 @@ from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
 from distcron_app.queries.waiting.obstacles import Obstacle
+from distcron_app.workers.attempts import caveats
 
 # The stored formats of a cancellation cause. They are always English and must not change.
 _CANCELLED_BY = re.compile(r"by (?P<who>.+?): (?P<why>.*)", re.DOTALL)

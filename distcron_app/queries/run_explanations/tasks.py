@@ -5,10 +5,10 @@ import json
 from typing import Any
 
 from distcron_app.jobs import registry
-from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.secret_patterns import MASK
 from distcron_app.jobs.task_calls import CALL
 from distcron_app.models import Run
+from distcron_app.workers.output.capture import clean_text
 
 # An argument can have a megabyte, and an open run's page is polled.
 _MAX_ARGUMENT_LENGTH = 16_000

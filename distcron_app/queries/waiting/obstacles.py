@@ -98,7 +98,7 @@ class SlotUsage:
         for node in self._nodes:
             if node.may_run(job, queue) and queue not in self._config.celery_queues:
                 taken = self._taken[node.pk, workload]
-                if len(taken) < node.slots - reserved:
+                if len(taken) < node.slots_for(workload) - reserved:
                     return None
                 for name, pk in taken:
                     runs[name].append(pk)

@@ -29,8 +29,7 @@ from distcron_app.database.failover import close_if_outdated, follow_primary
 from distcron_app.database.limits import response_deadline
 from distcron_app.errors import ConfigurationError, LockUnavailable, NotYet
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.runner import Outcome
-from distcron_app.jobs.output import capture
+from distcron_app.jobs.threads import stay_out_of_attempts
 from distcron_app.lifecycle import ClaimedRun, celery_dispatch, nodes
 from distcron_app.lifecycle.celery_dispatch import (
     is_waiting_elsewhere,
@@ -52,8 +51,10 @@ from distcron_app.scheduler.runs.assignments import (
     transaction_lock_name,
 )
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.workers.events import decode_event
-from distcron_app.scheduler.workers.progress import ProgressReporter
+from distcron_app.workers.attempts.runner import Outcome
+from distcron_app.workers.events import decode_event
+from distcron_app.workers.output import capture
+from distcron_app.workers.progress import ProgressReporter
 
 logger = logging.getLogger("distcron.consumer")
 
@@ -81,6 +82,7 @@ class Consumer:
             node_name=f"{config.label}/celery",
             queues=config.celery_queues,
             processes=1,
+            task_processes=1,
             threads=1,
         )
         self._lenient = _lenient_levels(self._config)
@@ -109,7 +111,7 @@ class Consumer:
         self._check_cancellations_at = 0.0
         # One thread with a persistent connection. Celery closes the connections of its own
         # threads after each task.
-        self._db_executor = ThreadPoolExecutor(1, thread_name_prefix="database")
+        self._db_executor = ThreadPoolExecutor(1, "database", initializer=stay_out_of_attempts)
         self._db_deadline = contextlib.ExitStack()
         self._monitor_thread = threading.Thread(target=self._monitor, name="monitor", daemon=True)
 

@@ -32,14 +32,14 @@ from distcron_app.database.sqlite_turns import taking_turns
 from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
-from distcron_app.jobs.execution.error_text import with_statement_hint
-from distcron_app.jobs.execution.placement import Placement
-from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.platforms import IS_POSIX
 from distcron_app.runtime.private_apis import has_private
 from distcron_app.scheduler.transactional import run_in_transaction
-from distcron_app.scheduler.workers.node_side.handle import StopRequest
-from distcron_app.scheduler.workers.processes import ProcessTable, kill_all, thread_children
+from distcron_app.workers.attempts.error_text import with_statement_hint
+from distcron_app.workers.attempts.placement import Placement
+from distcron_app.workers.attempts.runner import Assignment, Outcome, execute
+from distcron_app.workers.node_side.handle import StopRequest
+from distcron_app.workers.processes import ProcessTable, kill_all, thread_children
 
 logger = logging.getLogger("distcron.consumer")
 
@@ -116,6 +116,7 @@ class CeleryJobs:
                     assignment._replace(own_process=False),
                     context=context,
                     output_limit_bytes=self._output_limit_bytes,
+                    is_alone=self._is_prefork,
                     transact=run_in_transaction,
                 )
             return _with_left_statement(outcome)

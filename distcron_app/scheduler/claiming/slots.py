@@ -9,8 +9,8 @@ from distcron_app.conf import Config
 from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.claiming.succession import Succession
-from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.workers.node_side.fresh_pool import FreshPool
+from distcron_app.workers.node_side.pool import ProcessPool
 
 # Besides filling its slots, a node claims as many runs as it can execute in this time, at its
 # recent rate.
@@ -37,9 +37,11 @@ class Slots:
         self, config: Config, pool: ProcessPool, clock: Clock, workload: Workload = SCHEDULES
     ) -> None:
         self.workload = workload
-        self._config = (
-            config if workload.reserves_slots else dataclasses.replace(config, reserved_slots=0)
+        reserved = config.reserved_slots if workload.reserves_slots else 0
+        config = dataclasses.replace(
+            config, processes=workload.workers(config), reserved_slots=reserved
         )
+        self._config = config
         self._pool = pool
         self.prefetch = PrefetchEstimator(clock, config)
         self.succession = Succession(clock, config.slots)
@@ -111,11 +113,16 @@ class Slots:
         """Return how many runs may be claimed, and how many more of the reserved priority."""
         taken = len(self.waiting) + self.in_flight
         ahead = min(self._ahead(CLAIM_AHEAD_SECONDS), self.prefetch.max_claim_size)
-        free = max(0, self._config.slots + ahead - taken)
+        free = max(0, self._usable + ahead - taken)
         urgent = self.in_flight - len(self._ordinary)
         urgent += sum(map(self._is_urgent, self.waiting))
         capacity = max(0, free - max(0, self._config.reserved_slots - urgent))
         return capacity, free - capacity
+
+    @property
+    def lacks_memory(self) -> bool:
+        """Return True if slots are free, but the node can start no worker for any of them."""
+        return self._usable == self.in_flight < self._config.slots
 
     @property
     def is_saturated(self) -> bool:
@@ -143,6 +150,13 @@ class Slots:
         return run.schedule.priority >= self._config.reserved_priority
 
     @property
+    def _usable(self) -> int:
+        """Return the number of slots, without those for whose workers there is no memory."""
+        return self._config.slots - self._pool.slots_without_memory(
+            self.workload, self._config.slots - self.in_flight
+        )
+
+    @property
     def _ordinary_room(self) -> int:
         """Return how many more runs below the reserved priority may take a slot."""
         return self._config.slots - self._config.reserved_slots - len(self._ordinary)
@@ -167,7 +181,12 @@ class LoopSlots(Slots):
     """The slots on the node's event loops. None is reserved."""
 
     def __init__(self, config: Config, pool: ProcessPool, clock: Clock) -> None:
-        config = dataclasses.replace(config, threads=config.async_concurrency, reserved_slots=0)
+        config = dataclasses.replace(
+            config,
+            processes=config.loop_workers,
+            threads=config.async_concurrency,
+            reserved_slots=0,
+        )
         super().__init__(config, pool, clock)
 
     def holds(self, run_id: int) -> bool:
@@ -183,6 +202,10 @@ class LoopSlots(Slots):
 
     def _is_urgent(self, run: ClaimedRun) -> bool:
         return False
+
+    @property
+    def _usable(self) -> int:
+        return self._config.slots
 
     @property
     def _room(self) -> int:

@@ -1,4 +1,4 @@
-"""Split due work between a node's threads, its event loops and its workers for tasks.
+"""Split due work between a node's slots for schedules, its event loops and its slots for tasks.
 
 Each lane has its own queries, so that a backlog in one cannot fill the batches of another.
 """
@@ -8,9 +8,8 @@ from typing import NamedTuple
 
 from django.db.models import Q
 
-from distcron_app.jobs.inspection import needs_process
 from distcron_app.jobs.workloads import Workload, in_use, workload_of_trigger
-from distcron_app.models import IsolatedSchedule, Schedule
+from distcron_app.models import Schedule
 from distcron_app.models.runs import in_workload
 
 
@@ -41,7 +40,6 @@ class Lane(NamedTuple):
             Q(job__in=self.loop_jobs)
             & ~Q(delivery=Schedule.Delivery.TRANSACTIONAL)
             & ~Q((f"{schedule_prefix}isolation", Schedule.Isolation.OWN))
-            & ~Q((f"{schedule_prefix}pk__in", IsolatedSchedule.objects.values("pk")))
         )
         return on_loop if self.is_loop else ~on_loop
 
@@ -53,8 +51,7 @@ def node_lanes(*, has_loops: bool) -> Iterator[Lane]:
     """Yield a lane for each workload in use, and one for any jobs that can share an event loop."""
     workloads = in_use()
     for workload in workloads:
-        shared = (job.name for job in workload.jobs if has_loops and job.shared_loop)
-        loop_jobs = tuple(name for name in shared if not needs_process(name))
+        loop_jobs = tuple(job.name for job in workload.jobs if has_loops and job.shared_loop)
         lane = Lane(loop_jobs, workload=workload if len(workloads) > 1 else None)
         yield lane
         if loop_jobs:

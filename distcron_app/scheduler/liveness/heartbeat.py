@@ -25,10 +25,10 @@ from distcron_app.database.error_kinds import is_lock_timeout
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import RESPONSE_SECONDS, response_deadline
-from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
+from distcron_app.workers.attempts.memory import resident_mb
 
 logger = logging.getLogger("distcron.keeper")
 

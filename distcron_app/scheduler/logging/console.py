@@ -14,9 +14,9 @@ from django.utils.translation import ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.scheduler.logging.event_text import EventFormatter, Fields
-from distcron_app.scheduler.logging.log_records import are_failures_unhandled, shortened
 from distcron_app.text.formatting import escape_controls, escape_json_controls
 from distcron_app.timetable.zones import zone
+from distcron_app.workers.output.log_records import are_failures_unhandled, shortened
 
 # The text log shows this many run events per second. The rest are summarized as a count.
 LINES_PER_SECOND = 40

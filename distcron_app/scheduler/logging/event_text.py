@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
-from distcron_app.scheduler.workers.events import describe_fault, describe_growth
+from distcron_app.workers.events import describe_fault, describe_growth, describe_memory_shortage
 lazy from distcron_app.lifecycle import ClaimedRun, SkippedRun
 
 type Fields = Mapping[str, Any]
@@ -247,6 +247,9 @@ class EventFormatter:
 
     def _on_worker_growing(self, fields: Fields) -> str:
         return describe_growth(fields["pid"], fields["grown_mb"], fields["jobs"])
+
+    def _on_memory_full(self, fields: Fields) -> str:
+        return describe_memory_shortage(fields["process_mb"])
 
     def _on_draining(self, fields: Fields) -> str:
         text = ngettext(

@@ -17,9 +17,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from distcron_app.jobs.output.descriptors import PIPE_BYTES
 from distcron_app.platforms import native
-from distcron_app.scheduler.logging import log_records
+from distcron_app.workers.output import log_records
+from distcron_app.workers.output.descriptors import PIPE_BYTES
 
 # At exit, the remaining lines are dropped if a stream accepts none for this long.
 EXIT_PATIENCE_SECONDS = 5.0

@@ -3,12 +3,13 @@
 import dataclasses
 
 from distcron_app.errors import JobError
+from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.context import TIMEOUT, EarlierAttempt
-from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
-from distcron_app.scheduler.workers.node_side.handle import StopRequest
+from distcron_app.workers.attempts.runner import TRANSACTIONAL, Assignment, Outcome
+from distcron_app.workers.node_side.handle import StopRequest
 
 
 def transaction_lock_name(run: ClaimedRun, leases: LeaseRegistry) -> str:
@@ -41,7 +42,9 @@ def build_assignment(
         delivery=schedule.delivery,
         transaction_lock=lock_name,
         last_checkpoint=run.checkpoint,
-        own_process=schedule.isolation == Schedule.Isolation.OWN,
+        own_process=schedule.isolation == Schedule.Isolation.OWN
+        or schedule.job == MANAGEMENT_COMMAND,
+        dedicated_process=schedule.job == SHELL_COMMAND,
         timeout_seconds=timeout_seconds,
         timeout_cause=timeout_cause,
         kill_grace_seconds=schedule.kill_grace_seconds,

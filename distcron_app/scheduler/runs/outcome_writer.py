@@ -13,7 +13,6 @@ from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.rejections import Settle, escaped, write_apart
-from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.attempts.output import Tokens
@@ -29,7 +28,8 @@ from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_text import failure_fields, run_fields
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import log_failure
-from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
+from distcron_app.workers.attempts.runner import Outcome
+from distcron_app.workers.events import Checkpointed, Printed, Progressed
 
 # A batch is written with the next start, or when it reaches this age or this size.
 FLUSH_SECONDS = 0.05

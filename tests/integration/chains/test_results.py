@@ -12,8 +12,8 @@ from distcron_app.models import ChainLink, ChainStart, Run, RunOutput, Schedule
 from distcron_app.operations import runs
 from distcron_app.queries.history.attempts import masked_checkpoint
 from distcron_app.scheduler.runs.assignments import build_assignment
-from distcron_app.scheduler.workers import wire
 from distcron_app.testing import frozen_clock, make_context, run_due, run_job
+from distcron_app.workers import wire
 from tests.code import Code
 
 NINE = datetime(2024, 1, 8, 9, tzinfo=UTC)

@@ -9,8 +9,8 @@ from django.db import DatabaseError, connection
 
 from distcron_app.database import failover
 from distcron_app.database.persistent_connection import KeptConnection
-from distcron_app.jobs.execution.connections import reconnect_if_read_only
 from distcron_app.locks.database import DatabaseLockBackend
+from distcron_app.workers.attempts.connections import reconnect_if_read_only
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("postgresql", "mysql")]
 

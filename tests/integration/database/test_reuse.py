@@ -15,9 +15,9 @@ from django.db.utils import ConnectionHandler
 from distcron_app.clock import Clock
 from distcron_app.database.reuse import hooks
 from distcron_app.jobs.context import use_context
-from distcron_app.jobs.execution import connections as job_connections
 from distcron_app.runtime import private_apis
-from distcron_app.scheduler.workers.fork_safety import forking
+from distcron_app.workers.attempts import connections as job_connections
+from distcron_app.workers.fork_safety import forking
 from tests.services import HOST, wait_for
 from tests.services.hosted import KeylessProxy, OwnIdProxy
 from tests.services.postgres import PostgresCluster, pgbouncer

@@ -13,9 +13,9 @@ from django.urls import reverse
 from distcron_app import job, schedules
 from distcron_app.clock import utc_now
 from distcron_app.database.connection import atomic
-from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.models import Calendar, Schedule
 from distcron_app.scheduler.transactional import run_in_transaction
+from distcron_app.workers.attempts.runner import Assignment
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import inputs
 from tests.integration.schedulerctl import ctl

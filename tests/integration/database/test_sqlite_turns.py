@@ -14,8 +14,8 @@ from distcron_app import job
 from distcron_app.clock import Clock
 from distcron_app.database import sqlite_turns
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.runner import execute
 from distcron_app.scheduler.transactional import run_in_transaction
+from distcron_app.workers.attempts.runner import execute
 from tests.unit.jobs.assignments import assignment
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("sqlite")]

@@ -8,10 +8,10 @@ from django.urls import reverse
 
 from distcron_app import JobContext, job, lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, AuditEntry, Node, Run
 from distcron_app.operations.tokens import create_token
+from distcron_app.workers.attempts.runner import Assignment, execute
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.manual_retries import queue_retry
 from tests.integration.schedulerctl import ctl

@@ -8,8 +8,6 @@ from django.core.management import CommandError
 from distcron_app import job, lifecycle
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
-from distcron_app.jobs.execution.runner import Assignment, execute
-from distcron_app.jobs.output.capture import write
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.models import Notification, Run, RunOutput, Schedule
 from distcron_app.notifications.outbox import deliver
@@ -19,6 +17,8 @@ from distcron_app.notifications.tracebacks import (
     MAX_TRACEBACK_LENGTH,
     MAX_TRACEBACKS,
 )
+from distcron_app.workers.attempts.runner import Assignment, execute
+from distcron_app.workers.output.capture import write
 from tests.factories import make_node, make_user
 from tests.integration.lifecycle.fixtures import report, started_run
 from tests.integration.manual_retries import queue_retry

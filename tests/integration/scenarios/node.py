@@ -11,8 +11,6 @@ from distcron_app import JobContext, lifecycle
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.context import TIMEOUT
-from distcron_app.jobs.execution.placement import Placement
-from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
@@ -26,9 +24,11 @@ from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
-from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.jobs import commit_callbacks, execute
 from distcron_app.testing.node import SilentLog
+from distcron_app.workers.attempts.placement import Placement
+from distcron_app.workers.attempts.runner import Assignment
+from distcron_app.workers.events import Checkpointed, Progressed
 from tests.integration.scenarios.values import Fleet
 
 _FREE_SLOTS = 16

@@ -8,8 +8,9 @@ import pytest
 from django.db import connections
 
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.workers.node_side.pool import ProcessPool
 from tests.integration.scheduler.members import CountingBackend, Member
+from tests.integration.scheduler.pools import sized
 
 
 @pytest.fixture(scope="module")
@@ -25,7 +26,7 @@ def make_pool(
 ) -> Iterator[Callable[..., ProcessPool]]:
     # These waits end as soon as the processes are ready; a slow machine must not cut them short.
     for limit in (
-        "worker_side.children.DETACH_SECONDS",
+        "job_side.children.DETACH_SECONDS",
         "node_side.handle.BLOCKED_SECONDS",
         "node_side.handle.TAKE_SECONDS",
         "node_side.pool.FLUSH_SECONDS",
@@ -33,11 +34,11 @@ def make_pool(
         "processes._EXEC_WAIT_SECONDS",
         "processes._KILL_WAIT_SECONDS",
     ):
-        monkeypatch.setattr(f"distcron_app.scheduler.workers.{limit}", 60.0)
+        monkeypatch.setattr(f"distcron_app.workers.{limit}", 60.0)
     pools: list[ProcessPool] = []
 
-    def make(**options: Any) -> ProcessPool:
-        defaults = {"processes": 2, "threads": 2, "output_limit_bytes": 10_000}
+    def make(processes: int = 2, threads: int = 2, **options: Any) -> ProcessPool:
+        defaults = {**sized(processes, threads), "output_limit_bytes": 10_000}
         connections.close_all()  # of the tests before
         pool = ProcessPool(**{**defaults, **options})
         pool.start()

@@ -7,7 +7,6 @@ from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.conf import Config
-from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.nodes import register
@@ -15,7 +14,8 @@ from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.loop import Scheduler
-from distcron_app.scheduler.workers.events import Ended, Returned
+from distcron_app.workers.attempts.runner import Assignment, Outcome
+from distcron_app.workers.events import Ended, Returned
 from tests.clock import OffsetClock
 from tests.factories import make_run
 

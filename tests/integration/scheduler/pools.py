@@ -6,13 +6,20 @@ from datetime import UTC, datetime
 from typing import Any
 
 import tests.jobs  # noqa: F401 - registers the jobs that assignments name
-from distcron_app.jobs.execution.runner import Assignment, Outcome
-from distcron_app.scheduler.workers.events import Ended, Returned, WorkerEvent
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.jobs.workloads import WORKLOADS
+from distcron_app.workers.attempts.runner import Assignment, Outcome
+from distcron_app.workers.events import Ended, Returned, WorkerEvent
+from distcron_app.workers.node_side.pool import ProcessPool
 from tests.clock import OffsetClock
 
 # A timeout or grace period that only runs out through ``skip()``.
 HOUR = 3600
+
+
+def sized(processes: int, threads: int) -> dict[str, Any]:
+    """Return the options of a pool that has this many workers of each kind."""
+    sizes = dict.fromkeys(WORKLOADS, processes)
+    return {"processes": sizes, "threads": threads, "loops": processes}
 
 
 def assignment(run_id: int, job: str = "tests.echo", **arguments: object) -> Assignment:

@@ -8,10 +8,10 @@ from typing import Any
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.jobs.execution.placement import Placement
-from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.session import NodeSession
+from distcron_app.workers.attempts.placement import Placement
+from distcron_app.workers.attempts.runner import Outcome
 from tests.factories import make_node, make_run, make_schedule
 
 

@@ -24,7 +24,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BrokerAway, NotYet
-from distcron_app.jobs.output import capture
 from distcron_app.lifecycle import celery_dispatch
 from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
@@ -37,6 +36,7 @@ from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.broker import TASK_NAME, Broker, Sender
 from distcron_app.scheduler.celery.consumer import Consumer, Delivery
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
+from distcron_app.workers.output import capture
 from tests.capture import uninstall_capture
 from tests.celery_apps import forget_celery_apps
 from tests.factories import make_node, make_run, make_schedule

@@ -7,11 +7,11 @@ from django.urls import reverse
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.placement import Placement
 from distcron_app.models import AuditEntry, Node, Run
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.documents.runs import read_run_details
 from distcron_app.queries.monitoring.stalls import classify_schedules
+from distcron_app.workers.attempts.placement import Placement
 from tests.factories import make_past_run, make_run
 from tests.integration.manual_retries import queue_retry
 from tests.integration.notifications.incidents import HOUR, MINUTE, check, update

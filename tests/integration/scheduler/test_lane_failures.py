@@ -11,7 +11,7 @@ from django.db import OperationalError, ProgrammingError
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Node, Run, Schedule
-from distcron_app.scheduler.workers.events import Broken
+from distcron_app.workers.events import Broken
 from tests import sample_tasks
 from tests.factories import make_schedule
 from tests.integration.scheduler.loops import Loop, Pool

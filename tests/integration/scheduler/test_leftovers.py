@@ -11,7 +11,7 @@ import pytest
 
 from distcron_app import job
 from distcron_app.jobs import builtin, registry
-from distcron_app.scheduler.workers.events import Died
+from distcron_app.workers.events import Died
 from tests.integration.scheduler.pools import collect, limited_assignment, outcome_of
 from tests.processes import is_running, state_of
 from tests.services import wait_for

@@ -14,7 +14,7 @@ from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.runs.outcome_writer import ProgressBuffer
-from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
+from distcron_app.workers.events import Checkpointed, Printed, Progressed
 from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started

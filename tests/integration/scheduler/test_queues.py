@@ -23,7 +23,7 @@ from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.time_explanations.explain import explain_time
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.reader import MIN_READ_ROWS
-from distcron_app.scheduler.workers.events import Returned
+from distcron_app.workers.events import Returned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
 from tests.integration.scheduler.loops import Loop

@@ -8,14 +8,14 @@ from django.db import connection
 from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import unpack
-from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, RunOutput, Schedule
 from distcron_app.scheduler.contention import RETRY_SECONDS
 from distcron_app.scheduler.housekeeping import replanning
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
+from distcron_app.workers.attempts.runner import Outcome
+from distcron_app.workers.events import Checkpointed, Printed, Progressed
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule

@@ -21,14 +21,14 @@ from distcron_app.clock import utc_now
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import EarlierAttempt
-from distcron_app.jobs.execution.failure_log import FailureRecord
-from distcron_app.jobs.execution.runner import execute
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler import sent_tasks
 from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.sent_tasks import TaskTracker
+from distcron_app.workers.attempts.failure_log import FailureRecord
+from distcron_app.workers.attempts.runner import execute
 from tests.docs import code_blocks, schedulerctl_calls
 from tests.integration.import_builders import outcomes, report, run_import
 from tests.integration.scheduler.running_job import RunningJob

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import sentry_sdk
 
-from distcron_app.jobs.execution.runner import Assignment, execute
+from distcron_app.workers.attempts.runner import Assignment, execute
 from tests.factories import make_run, make_schedule
 
 pytestmark = pytest.mark.django_db

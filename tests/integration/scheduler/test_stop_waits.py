@@ -5,11 +5,11 @@ from unittest.mock import Mock
 import pytest
 from django.db import OperationalError
 
-from distcron_app.jobs.execution.placement import Placement
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.cluster.drains import describe_drain_limit
 from distcron_app.scheduler.shutdown import Shutdown
+from distcron_app.workers.attempts.placement import Placement
 from tests.integration.scheduler.loops import Loop, Pool
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -4,9 +4,9 @@ import pytest
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import Run, Schedule
+from distcron_app.workers.attempts.runner import Outcome
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_run
 from tests.integration.scheduler.loops import Loop

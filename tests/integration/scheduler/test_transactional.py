@@ -18,7 +18,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database import atomicity
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.claims.claim_loading import to_claimed_runs
 from distcron_app.lifecycle.history.totals import NodeTotals
@@ -30,6 +29,7 @@ from distcron_app.scheduler.logging.console import TextConsole
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
 from distcron_app.scheduler.transactional import run_in_transaction
+from distcron_app.workers.attempts.runner import Assignment, Outcome, execute
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import HOST, free_port, wait_for
 
@@ -154,7 +154,7 @@ def test_the_outcome_is_not_visible_before_the_writes() -> None:
 
 
 def test_its_output_is_committed_too_and_completed_by_the_node() -> None:
-    from distcron_app.jobs.output.capture import write as say
+    from distcron_app.workers.output.capture import write as say
 
     def body() -> None:
         say("one\n")

@@ -9,7 +9,6 @@ from django.urls import reverse
 
 from distcron_app import lifecycle, schedules
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run
@@ -17,7 +16,8 @@ from distcron_app.queries.cluster.nodes import running_tasks
 from distcron_app.queries.monitoring.tasks import read_task_loads
 from distcron_app.scheduler.claiming.succession import WAIT_SECONDS
 from distcron_app.scheduler.due import queue
-from distcron_app.scheduler.workers.events import Died, Ended
+from distcron_app.workers.attempts.runner import Outcome
+from distcron_app.workers.events import Died, Ended
 from tests import sample_tasks as tasks
 from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule

@@ -17,11 +17,11 @@ from django.utils.log import AdminEmailHandler
 from sentry_sdk.integrations.logging import EventHandler
 
 from distcron_app import job, lifecycle
-from distcron_app.jobs.execution import failure_log
-from distcron_app.jobs.output import log_events
 from distcron_app.jobs.secrets.masking import secrets_masker
 from distcron_app.models import Run
 from distcron_app.testing import run_due
+from distcron_app.workers.attempts import failure_log
+from distcron_app.workers.output import log_events
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_run, make_schedule
 

@@ -5,6 +5,7 @@ from types import MappingProxyType
 
 import django_tasks
 import pytest
+from distcron_app.jobs.inspection import needs_process
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 from django.tasks import signals, task_backends
 from django.tasks.exceptions import InvalidTask
@@ -12,7 +13,6 @@ from django.tasks.exceptions import InvalidTask
 from distcron_app import job, schedules
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
-from distcron_app.jobs.inspection import needs_process
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.link_plans import Link, LinkRequest, plan_links

@@ -9,9 +9,9 @@ from typing import Any
 from benchmarks.ticking import Ticker, resident_mb
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.lifecycle import Failure, Finished, nodes
 from distcron_app.models import Schedule
+from distcron_app.workers.attempts.runner import Assignment, execute
 
 BATCH = 100
 

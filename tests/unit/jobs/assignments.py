@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 
 from distcron_app import job
-from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
+from distcron_app.workers.attempts.runner import Assignment, Outcome, execute
 
 
 def assignment(**changes) -> Assignment:

@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime
 
-from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
+from distcron_app.workers.attempts.runner import Assignment, Outcome, execute
 
 
 def assignment(job: str, arguments: dict) -> Assignment:

@@ -14,7 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import builtin as builtin_jobs
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
+from distcron_app.workers.attempts.runner import Assignment, Outcome, execute
 from tests.cost import hang_guard
 from tests.messages import assert_mentions
 from tests.services import wait_for

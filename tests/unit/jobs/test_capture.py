@@ -15,8 +15,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distcron_app.errors import RunStopped
-from distcron_app.jobs.output import capture
-from distcron_app.jobs.output.capture import OutputBuffer, captured
+from distcron_app.workers.output import capture
+from distcron_app.workers.output.capture import OutputBuffer, captured
 from tests.capture import uninstall_capture
 
 
@@ -309,7 +309,7 @@ def test_write_needs_no_installed_routers(capsys):
 @pytest.mark.tier("ci")
 def test_warnings_without_any_logging_setup_still_reach_stderr():
     code = (
-        "import logging; from distcron_app.jobs.output import capture; capture.install(); "
+        "import logging; from distcron_app.workers.output import capture; capture.install(); "
         "logging.getLogger('x').warning('seen'); logging.getLogger('x').info('unseen')"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -319,7 +319,7 @@ def test_warnings_without_any_logging_setup_still_reach_stderr():
 @pytest.mark.tier("ci")
 def test_resident_memory_stays_flat_for_fifty_megabytes_of_print():
     code = (
-        "import resource; from distcron_app.jobs.output import capture; capture.install()\n"
+        "import resource; from distcron_app.workers.output import capture; capture.install()\n"
         "before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss\n"
         "with capture.captured(262144) as buffer:\n"
         "    for _ in range(51200): print('x' * 1023)\n"

@@ -11,9 +11,9 @@ import pytest
 
 from distcron_app import GiveUp, RetryLater, job
 from distcron_app.errors import LeaseLost, RunStopped
-from distcron_app.jobs.execution import connections, stop_signal
-from distcron_app.jobs.execution.runner import execute
 from distcron_app.testing import run_job
+from distcron_app.workers.attempts import connections, stop_signal
+from distcron_app.workers.attempts.runner import execute
 from tests.unit.jobs.assignments import assignment, raising, run
 from tests.unit.lifecycle.retry_decisions import NOW, POLICY, retry_decision
 

@@ -12,9 +12,9 @@ import pytest
 
 from distcron_app import job
 from distcron_app.errors import RunStopped, RunTimedOut
-from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun, ScheduleSnapshot
-from distcron_app.scheduler.workers.node_side.timeouts import TimeoutEnforcer
+from distcron_app.workers.attempts.runner import Outcome, execute
+from distcron_app.workers.node_side.timeouts import TimeoutEnforcer
 from tests.clock import ManualClock
 from tests.unit.jobs.assignments import assignment
 from tests.unit.jobs.contexts import make_context

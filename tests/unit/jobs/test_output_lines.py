@@ -2,8 +2,8 @@
 
 import pytest
 
-from distcron_app.jobs.output import output_lines
-from distcron_app.jobs.output.capture import OutputBuffer
+from distcron_app.workers.output import output_lines
+from distcron_app.workers.output.capture import OutputBuffer
 
 
 def numbers(found: output_lines.OutputPage) -> list[int]:

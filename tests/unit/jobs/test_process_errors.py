@@ -2,8 +2,8 @@ import traceback
 
 import pytest
 
-from distcron_app.jobs.execution.error_text import exception_line, hide_credentials
 from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.workers.attempts.error_text import exception_line, hide_credentials
 
 HEADING = 'Traceback (most recent call last):\n  File "settings.py", line 1, in <module>\n'
 

@@ -16,11 +16,11 @@ from django.db import connection, connections, transaction
 from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
 from distcron_app.jobs.commands.command_line import load_command
-from distcron_app.jobs.execution.error_text import fingerprint
-from distcron_app.jobs.execution.results import result_fields
-from distcron_app.jobs.execution.runner import Outcome, execute
-from distcron_app.jobs.output import capture
-from distcron_app.jobs.output.capture import write
+from distcron_app.workers.attempts.error_text import fingerprint
+from distcron_app.workers.attempts.results import result_fields
+from distcron_app.workers.attempts.runner import Outcome, execute
+from distcron_app.workers.output import capture
+from distcron_app.workers.output.capture import write
 from tests.capture import uninstall_capture
 from tests.unit.jobs.assignments import assignment, raising, run
 
@@ -299,7 +299,7 @@ def test_huge_traceback_costs_less_than_50_megabytes():
         os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
         import django; django.setup()
         from distcron_app import job
-        from distcron_app.jobs.execution.runner import execute
+        from distcron_app.workers.attempts.runner import execute
         from tests.unit.jobs.assignments import assignment
         sys.setrecursionlimit(60_000)
 
@@ -584,7 +584,7 @@ def test_a_fingerprint_names_our_modules_as_earlier_releases_did():
         ("queries.history.runs", "queries.runs"),
         ("queries.locks.foreign", "queries.locks.foreign"),
         ("transfer.from_code.code_schedules", "transfer.code_schedules"),
-        ("scheduler.workers.worker_side.dedicated", "scheduler.workers.dedicated"),
+        ("workers.output.capture", "jobs.capture"),
         ("management.cli.output.console", "management.cli.console"),
     ],
 )

@@ -6,8 +6,8 @@ import pytest
 
 from distcron_app import job
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.error_text import ERROR_LENGTH, reuse_hints
-from distcron_app.jobs.execution.runner import execute
+from distcron_app.workers.attempts.error_text import ERROR_LENGTH, reuse_hints
+from distcron_app.workers.attempts.runner import execute
 from tests.integration.scheduler.pools import assignment
 
 

@@ -14,7 +14,7 @@ from logging.handlers import (
 
 import pytest
 
-from distcron_app.scheduler.logging.log_records import follow_rotations
+from distcron_app.workers.output.log_records import follow_rotations
 
 FULL = "x" * 100
 

@@ -17,7 +17,6 @@ from distcron_app.checks.doctor.nodes import wait_for_nodes
 from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config, setting_errors
-from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.locks.levels import close_backends
 from distcron_app.management.cli.arguments import seconds
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, USAGE, Exit
@@ -27,6 +26,7 @@ from distcron_app.platforms import IS_POSIX
 from distcron_app.queries.documents.findings import DIAGNOSIS, serialize_finding
 from distcron_app.queries.findings import AREAS, OK, PROBLEM, WARNING, Finding, merge_passed
 from distcron_app.queries.json_schema import Schemas, iso
+from distcron_app.workers.attempts.memory import resident_mb
 
 HELP = gettext_lazy("Run health checks; exit 1 if any fail.")
 EXAMPLES = ("", "--deploy --wait", "--redis-latency 1 --json")
@@ -140,7 +140,7 @@ def _check_start_method() -> list[Finding]:
     """
     if not IS_POSIX or "schedulerctl" not in sys.orig_argv or setting_errors():
         return []
-    from distcron_app.scheduler.workers.node_side.startup import find_hazards
+    from distcron_app.workers.node_side.startup import find_hazards
 
     # If the system checks raise, a node would not start, and doctor's other checks report why.
     with contextlib.suppress(Exception):

@@ -6,7 +6,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_run, run_argument
@@ -18,6 +17,7 @@ from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.attempts import attempt_output
 from distcron_app.queries.json_schema import STRING, Schemas, record
 from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.workers.output.redraws import apply_redraws
 
 HELP = gettext_lazy("Print the output of a run.")
 EXAMPLES = ("88122", "88122 --follow")

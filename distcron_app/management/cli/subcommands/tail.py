@@ -11,8 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.output.output_lines import LEVELS, level_of
-from distcron_app.jobs.output.redraws import last_states
 from distcron_app.management.cli.arguments import add_count, add_since
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs, since_option
@@ -30,6 +28,8 @@ from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.json_schema import INTEGER, STRING, Schemas, array, enum, nullable, record
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.text.formatting import format_duration
+from distcron_app.workers.output.output_lines import LEVELS, level_of
+from distcron_app.workers.output.redraws import last_states
 
 HELP = gettext_lazy("Show or follow recent runs with their output.")
 EXAMPLES = ("mail-digest --since 1h --level warning", "88122 --follow")

@@ -9,10 +9,10 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app import cron, current_context, job, lifecycle, schedules
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.lifecycle.history import partition_pruning
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 from distcron_app.testing import frozen_clock, make_context, run_due, run_job, run_until
+from distcron_app.workers.attempts.runner import Assignment
 from tests.code import Code
 from tests.factories import make_run, make_schedule
 from tests.integration.partitioned import partition_as_if_earlier

@@ -49,7 +49,7 @@ import library, shop
 from django.conf import settings
 
 settings.configure()
-from distcron_app.scheduler.workers.fork_safety import forking
+from distcron_app.workers.fork_safety import forking
 
 libc = ctypes.CDLL(None)
 

@@ -14,9 +14,9 @@ from django.utils.log import AdminEmailHandler
 
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution import tracebacks
-from distcron_app.jobs.output import capture
 from distcron_app.scheduler.celery.jobs import CeleryJobs
+from distcron_app.workers.attempts import tracebacks
+from distcron_app.workers.output import capture
 from tests.integration.scheduler.pools import limited_assignment, outcome_of
 from tests.system.app import ending_jobs
 from tests.system.app.ending_jobs import ASYNC_ENDINGS, PREFIX, SYNC_ENDINGS

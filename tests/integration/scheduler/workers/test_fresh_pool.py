@@ -11,11 +11,11 @@ from distcron_app import lifecycle
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Run
 from distcron_app.platforms.origin import Invocation
-from distcron_app.scheduler.workers.ipc import encode
-from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
-from distcron_app.scheduler.workers.node_side.pool import MAX_FALSE_STARTS
+from distcron_app.workers.ipc import encode
+from distcron_app.workers.node_side.fresh_pool import FreshPool
+from distcron_app.workers.node_side.pool import MAX_FALSE_STARTS
 from tests.integration.scheduler.loops import Loop
-from tests.integration.scheduler.pools import assignment, collect
+from tests.integration.scheduler.pools import assignment, collect, sized
 
 pytestmark = pytest.mark.tier("ci")
 
@@ -29,7 +29,7 @@ signal.pause()
 @pytest.fixture
 def start(request):
     def start_run(code, *, reserves=True):
-        pool = FreshPool(processes=1, threads=1, output_limit_bytes=1000)
+        pool = FreshPool(**sized(1, 1), output_limit_bytes=1000)
         pool.start_spawned(Invocation([sys.executable, "-I", "-c", code], dict(os.environ)))
         request.addfinalizer(pool.kill)
         pool.reserve([assignment(1, password="hunter2-secret")] if reserves else [])
@@ -75,13 +75,13 @@ def test_a_project_that_always_crashes_fails_the_run_after_a_few_loads(start, tm
 
 
 def test_a_project_that_hangs_fails_the_run(start, monkeypatch):
-    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.START_SECONDS", 0.0)
-    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.workers.node_side.pool.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.workers.node_side.pool.CHECK_SECONDS", 0.05)
     assert "took too long" in end_of(start("import signal; signal.pause()")).cause
 
 
 def test_cancelling_does_not_wait_for_the_project_to_load(start, monkeypatch):
-    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.workers.node_side.pool.CHECK_SECONDS", 0.05)
     pool = start("import signal; signal.pause()")
     pool.cancel({1: "enough"}, reason="cancelled")
     assert "not started" in end_of(pool).outcome.error

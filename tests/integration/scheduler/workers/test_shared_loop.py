@@ -13,12 +13,12 @@ from django.db import connection
 from distcron_app import job
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.runner import Assignment, Outcome
-from distcron_app.models import IsolatedSchedule, Run, Schedule
+from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.due.lanes import node_lanes
-from distcron_app.scheduler.workers.events import Died, OverLimit, Progressed, Stuck
-from distcron_app.scheduler.workers.node_side import handle, timeouts
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.workers.attempts.runner import Assignment, Outcome
+from distcron_app.workers.events import Died, OverLimit, Progressed, Stuck
+from distcron_app.workers.node_side import handle, timeouts
+from distcron_app.workers.node_side.pool import ProcessPool
 from tests.factories import make_run, make_schedule
 from tests.integration.scheduler.pools import collect, ended, limited_assignment, outcome_of
 from tests.services import wait_for

@@ -6,8 +6,8 @@ import signal
 
 import pytest
 
-from distcron_app.scheduler.workers.events import Broken, Died, describe_fault
-from distcron_app.scheduler.workers.node_side import handle
+from distcron_app.workers.events import Broken, Died, describe_fault
+from distcron_app.workers.node_side import handle
 from tests.clock import OffsetClock
 from tests.integration.scheduler.pools import (
     assignment,

@@ -24,12 +24,12 @@ from django.test import override_settings
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import ParentRun
-from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.task_calls import JOB_PREFIX
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.celery.jobs import CeleryJobs
-from distcron_app.scheduler.workers.events import (
+from distcron_app.workers.attempts.runner import Assignment
+from distcron_app.workers.events import (
     Died,
     Ended,
     OverLimit,
@@ -38,11 +38,11 @@ from distcron_app.scheduler.workers.events import (
     Recycled,
     UnsafeToFork,
 )
-from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
-from distcron_app.scheduler.workers.fork_safety.trial_fork import holds_in_fork
-from distcron_app.scheduler.workers.ipc import FrameReader, encode
-from distcron_app.scheduler.workers.node_side.pool import ProcessPool
-from distcron_app.scheduler.workers.node_side.server_client import spawn_server
+from distcron_app.workers.fork_safety.forking import unsafe_to_fork
+from distcron_app.workers.fork_safety.trial_fork import holds_in_fork
+from distcron_app.workers.ipc import FrameReader, encode
+from distcron_app.workers.node_side.pool import ProcessPool
+from distcron_app.workers.node_side.server_client import spawn_server
 from tests.cost import hang_guard
 from tests.integration.concurrency import count_running
 from tests.integration.scheduler.pools import (
@@ -53,6 +53,7 @@ from tests.integration.scheduler.pools import (
     limited_assignment,
     outcome_of,
     returned,
+    sized,
     skip,
     time_out,
 )
@@ -103,7 +104,7 @@ def test_forking_beside_a_thread_works_when_warnings_are_errors(make_pool, monke
     def start_thread():  # as OpenTelemetry does, in the node and again in the fork server
         threading.Thread(target=done.wait, daemon=True).start()
 
-    monkeypatch.setattr("distcron_app.jobs.output.capture.install", start_thread)
+    monkeypatch.setattr("distcron_app.workers.output.capture.install", start_thread)
     start_thread()
     try:
         assert holds_in_fork(lambda: True)
@@ -253,7 +254,7 @@ def test_a_stopped_worker_does_not_block_its_node(pool: ProcessPool) -> None:
 
 def test_a_killed_template_breaks_the_pool_and_takes_the_workers_with_it() -> None:
     connections.close_all()
-    pool = ProcessPool(processes=2, threads=1, output_limit_bytes=1000)
+    pool = ProcessPool(**sized(2, 1), output_limit_bytes=1000)
     pool.start()
     pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])
     outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 2))
@@ -282,9 +283,9 @@ def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
         """
         import os, django
         django.setup()
-        from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+        from distcron_app.workers.node_side.pool import ProcessPool
         from tests.integration.scheduler.pools import assignment, collect, ended
-        pool = ProcessPool(processes=2, threads=1, output_limit_bytes=1000)
+        pool = ProcessPool(**sized(2, 1), output_limit_bytes=1000)
         pool.start()
         pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])
         outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 2))
@@ -607,7 +608,7 @@ def test_when_the_pool_is_killed_the_children_of_its_jobs_end_as_well(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
     connections.close_all()
-    pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
+    pool = ProcessPool(**sized(1, 1), output_limit_bytes=1000)
     pool.start()
     pool.submit([in_own_process(1, "tests.ignore_sigterm")])
     pids = reported_pids(pool)
@@ -618,7 +619,7 @@ def test_when_the_pool_is_killed_the_children_of_its_jobs_end_as_well(
 
 def test_when_the_template_is_killed_the_children_of_its_jobs_end_as_well() -> None:
     connections.close_all()
-    pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
+    pool = ProcessPool(**sized(1, 1), output_limit_bytes=1000)
     pool.start()
     pool.submit([in_own_process(1, "tests.ignore_sigterm")])
     pids = reported_pids(pool)
@@ -632,7 +633,7 @@ def test_when_the_template_is_killed_the_children_of_its_jobs_end_as_well() -> N
 
 def test_a_thread_that_wakes_a_killed_pool_writes_into_no_connection() -> None:
     connections.close_all()
-    pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
+    pool = ProcessPool(**sized(1, 1), output_limit_bytes=1000)
     pool.start()
     pool.kill()
     # The numbers of closed descriptors are reused.
@@ -698,7 +699,7 @@ def test_a_worker_that_uses_too_much_memory_is_replaced(
 def test_a_pool_refuses_to_start_with_an_open_connection() -> None:
     connection.ensure_connection()
     with pytest.raises(UnsafeToFork, match="database connection 'default'"):
-        ProcessPool(processes=1, threads=1, output_limit_bytes=1000).start()
+        ProcessPool(**sized(1, 1), output_limit_bytes=1000).start()
 
 
 def test_threads_are_named_before_a_fork() -> None:
@@ -801,9 +802,9 @@ def test_killing_a_shared_worker_ends_its_statements(pool, how):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
-    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.START_SECONDS", 0.0)
-    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.CHECK_SECONDS", 0.05)
-    pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
+    monkeypatch.setattr("distcron_app.workers.node_side.pool.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.workers.node_side.pool.CHECK_SECONDS", 0.05)
+    pool = ProcessPool(**sized(1, 1), output_limit_bytes=1000)
     pool._connect(spawn_server(Invocation(program, dict(os.environ)), None), is_spawning=True)
     try:
         pool.submit([in_own_process(1, "tests.own_pid")])

@@ -4,12 +4,12 @@ import sys
 
 import pytest
 
-from distcron_app.scheduler.workers import processes
+from distcron_app.workers import processes
 
 SCRIPT = """
 import os, sys
-from distcron_app.scheduler.workers import processes
-from distcron_app.scheduler.workers.worker_side import children
+from distcron_app.workers import processes
+from distcron_app.workers.job_side import children
 
 processes.adopt_orphans()
 if os.fork():

@@ -1,6 +1,6 @@
 import socket
 
-from distcron_app.scheduler.workers.ipc import EventSender, FrameReader
+from distcron_app.workers.ipc import EventSender, FrameReader
 
 
 def test_direct_send_does_not_overtake_queued_events():

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from distcron_app.scheduler.workers.events import Growing
-from distcron_app.scheduler.workers.node_side import handle
+from distcron_app.workers.events import Growing
+from distcron_app.workers.node_side import handle
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from distcron_app import JobContext
-from distcron_app.scheduler.workers.progress import ProgressReporter
+from distcron_app.workers.progress import ProgressReporter
 from tests.clock import ManualClock
 
 
@@ -29,7 +29,7 @@ class Bench:
             fencing_token=12,
             on_checkpoint=lambda data: self.reporter.checkpoint(7, data),
         )
-        self.context.attach_output(lambda: self.text, lambda: len(self.text))
+        self.context.attach_output(lambda: self.text, lambda: len(self.text), print)
         self.reporter.begin(self.context)
 
     def sent_after(self, seconds: float) -> list[list[Any]]:
@@ -94,12 +94,12 @@ def test_a_job_that_ends_while_its_output_is_read_sends_none(bench: Bench) -> No
         bench.reporter.end(7)
         return "late\n"
 
-    bench.context.attach_output(read, lambda: 5)
+    bench.context.attach_output(read, lambda: 5, print)
     assert bench.sent_after(5) == []
 
 
 def test_reporter_sleeps_while_no_job_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("distcron_app.scheduler.workers.progress._POLL_SECONDS", 0.01)
+    monkeypatch.setattr("distcron_app.workers.progress._POLL_SECONDS", 0.01)
     looked = threading.Event()
     reporter = ProgressReporter(lambda _message: None)
     monkeypatch.setattr(reporter, "poll", looked.set)

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from distcron_app.jobs.context import EarlierAttempt, ParentRun
-from distcron_app.jobs.execution import runner
-from distcron_app.scheduler.workers import wire as current
+from distcron_app.workers import wire as current
+from distcron_app.workers.attempts import runner
 
 NINE = datetime(2026, 1, 31, 9, tzinfo=UTC)
 NINE_TEXT = "2026-01-31T09:00:00+00:00"

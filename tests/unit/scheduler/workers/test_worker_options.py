@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from distcron_app.scheduler.workers.wire import WorkerOptions
+from distcron_app.workers.wire import WorkerOptions
 
 CURRENT = WorkerOptions(threads=4, output_limit_bytes=1000, transact=None, relays_log=True)
 PROTOCOL = CURRENT.to_json()[0]

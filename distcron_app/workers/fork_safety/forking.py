@@ -1,0 +1,334 @@
+"""Decide whether the node can be forked, and clean up before and after a fork.
+
+Forked workers start in milliseconds and share memory. But a fork loses the project's threads and
+duplicates its sockets and exit handlers, so a node that has any of these starts its workers as new
+interpreters instead (see ``workers.spawning``).
+
+A library's exit handler is first run in a trial fork, a child that is thrown away. If it has no
+effect outside that fork, it has no inherited data to deliver, so it is harmless and every worker
+runs it. The project's own handlers get no trial: after a job has run, they may delete something
+that all workers share.
+"""
+
+import atexit
+import contextlib
+import functools
+import gc
+import io
+import logging
+import os
+import shutil
+import socket
+import stat
+import sys
+import threading
+import weakref
+from collections.abc import Iterable
+from pathlib import Path
+from types import MethodType
+from typing import Any
+
+from django.core.cache import caches
+from django.db import connections
+
+from distcron_app.clock import Clock
+from distcron_app.runtime.libraries import is_library
+from distcron_app.runtime.private_apis import has_private, warn_missing
+from distcron_app.workers.fork_safety.renewal import (
+    IdleLoop,
+    InputFile,
+    find_idle_loops,
+    find_input_files,
+    has_own_numpy_generator,
+    has_repeating_generator,
+    reseed_numpy,
+)
+from distcron_app.workers.fork_safety.trial_fork import holds_in_fork, stays_in_process
+
+# The wait for each thread if threading._shutdown() is missing. It needs a limit, because without
+# that hook the threads of an idle executor never end.
+_JOIN_SECONDS = 5.0
+# Packages whose exit handlers affect only the calling process, so every fork can run them.
+_FORK_AWARE_PACKAGES = frozenset(
+    {"logging", "weakref", "threading", "multiprocessing", "concurrent", "colorama", "certifi"}
+    | {"sentry_sdk", "opentelemetry", "distcron_app"}
+)
+# As exit handlers, these delete the node's temporary files, such as matplotlib's cache directory.
+_NODE_ONLY_HANDLERS = (shutil.rmtree, os.remove, os.unlink, os.rmdir)
+# Native threads that a fork can do without. In a fork, jemalloc (in pyarrow and Polars) does its
+# background thread's work in the calling threads.
+_DISPENSABLE_THREADS = frozenset({"jemalloc_bg_thd"})
+# Threads that OpenTelemetry restarts in a fork, with an empty queue. They stay idle in the fork
+# server.
+_RESTARTED_THREADS = frozenset({"OtelBatchSpanRecordProcessor", "OtelBatchLogRecordProcessor"})
+# How long to wait for a native thread to disappear. The kernel still lists a thread for a moment
+# after it has been joined.
+_THREAD_EXIT_SECONDS = 0.1
+# The exit handlers that had no outside effect in a trial fork, so that workers may run them.
+_harmless_handlers: list[object] = []
+# The inherited files and event loops, found once in the fork server and renewed in every worker.
+_renewable: list[IdleLoop | InputFile] = []
+# Inherited connections stay referenced: finalizing one would close the parent's session.
+_detached: list[object] = []
+# The log handlers and files to flush. They are remembered because gc.get_objects() omits the
+# objects that the fork server has frozen.
+_buffers: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+def close_connections() -> None:
+    """Close this process's database connections, connection pools and cache clients."""
+    connections.close_all()
+    for connection in connections.all(initialized_only=True):
+        if connection.settings_dict["OPTIONS"].get("pool") and hasattr(connection, "close_pool"):
+            connection.close_pool()
+    caches.close_all()
+
+
+def unsafe_to_fork() -> list[str]:
+    """Describe the database connections and Python threads of this process."""
+    return _open_connections() + [f"thread {name!r}" for name in _python_threads()]
+
+
+def fork_hazards() -> list[str]:
+    """Return the reasons against forking: what a worker would lose or share with the node.
+
+    Some checks fork this process to see what happens.
+    """
+    hazards = evident_hazards()
+    if sys.platform != "linux" or {"gevent", "OpenBLAS"}.intersection(hazards) or _lost_threads():
+        return hazards  # Skip the trial forks, which could hang or repeat the work of a thread.
+    # Check native threads before any trial fork, which could hide them: a library may stop its
+    # threads for a fork and then fail to restart them.
+    if threads := _lasting_native_threads():
+        return hazards + [f"native thread {name!r}" for name in sorted(threads)]
+    return hazards + _hazards_in_trials()
+
+
+def evident_hazards() -> list[str]:
+    """Return the reasons against forking that can be found without a trial fork."""
+    if sys.platform != "linux":
+        return [f"platform {sys.platform}"]  # the system libraries of macOS are not fork-safe
+    gc.collect()  # closes the sockets of unreachable clients
+    hazards = _open_connections() + [f"thread {name!r}" for name in _lost_threads()]
+    if (sockets := set(_sockets())) and sockets.difference(
+        *(loop.socket_pair for loop in find_idle_loops())
+    ):
+        hazards.append("open sockets")
+    if has_own_numpy_generator():
+        hazards.append("NumPy random generator")
+    # Some OpenBLAS builds deadlock after a fork. Look for the library itself, because it may have
+    # no threads running at this moment.
+    if b"openblas" in Path("/proc/self/maps").read_bytes():
+        hazards.append("OpenBLAS")
+    if "gevent.monkey" in sys.modules:
+        hazards.append("gevent")
+    # The logging module always registers an atexit handler, so an empty list means that
+    # _exit_handlers() does not work on this Python version.
+    if not _exit_handlers():
+        warn_missing("atexit.unregister")
+        hazards.append("unknown atexit handlers")
+    return hazards
+
+
+def flush_buffers() -> None:
+    """Flush log handlers and open files, so that a fork neither repeats nor loses their data."""
+    kinds = (logging.Handler, io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
+    for each in gc.get_objects():
+        if issubclass(type(each), kinds):
+            with contextlib.suppress(TypeError):  # A WeakSet rejects unhashable objects.
+                _buffers.add(each)
+    _flush(_buffers)
+
+
+def renew_shared_state() -> None:
+    """In a forked worker, replace the inherited files, event loops and NumPy seed."""
+    for each in _renewable:
+        each.renew()
+    reseed_numpy()
+
+
+def join_threads() -> None:
+    """Wait for non-daemon threads and executors, as the interpreter does before it exits."""
+    if has_private(threading, "_shutdown"):
+        threading._shutdown()  # type: ignore[attr-defined]
+        return
+    for thread in threading.enumerate():
+        if not thread.daemon and thread is not threading.current_thread():
+            thread.join(_JOIN_SECONDS)
+
+
+def run_exit_handlers() -> None:
+    """Let libraries deliver their buffered data before ``os._exit()``."""
+    if has_private(atexit, "_run_exitfuncs"):
+        atexit._run_exitfuncs()
+    flush_buffers()
+
+
+def detach_from_node(*, keep: int) -> None:
+    """In a fork of the node, give up its exit handlers and all connections except ``keep``."""
+    for handler in _exit_handlers():
+        if not _runs_in_workers(handler):
+            atexit.unregister(handler)
+    for each in gc.get_referrers(weakref.finalize):
+        if type(each) is weakref.finalize:
+            # A finalizer could delete the node's TemporaryDirectory, for example.
+            each.atexit = False
+    _renewable.extend(find_input_files())
+    if sockets := set(_sockets()) - {keep}:
+        _renewable.extend(find_idle_loops())
+    for descriptor in sockets:
+        with socket.socket(fileno=os.dup(descriptor)) as inherited:
+            if inherited.type != socket.SOCK_STREAM:
+                # Datagram sockets (syslog, statsd) can be shared, because messages do not
+                # interleave.
+                continue
+        # Replace the socket with one whose peer has closed, so that its owner reconnects.
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            os.dup2(ours.fileno(), descriptor, inheritable=False)
+
+
+def detach_connections() -> None:
+    """In a process that a job has forked, make Django open new database connections."""
+    for connection in connections.all():
+        _detached.append((connection, _detach_pool(connection)))
+        # Replace the connection instead of deleting it: libraries such as Haystack delete it
+        # themselves, and expect it to exist.
+        connections[connection.alias] = connections.create_connection(connection.alias)
+
+
+def _open_connections() -> list[str]:
+    opened = [each for each in connections.all(initialized_only=True) if each.connection]
+    return [f"database connection {each.alias!r}" for each in opened]
+
+
+def _python_threads() -> list[str]:
+    main = threading.main_thread()
+    return sorted(each.name for each in threading.enumerate() if each is not main)
+
+
+def _lost_threads() -> list[str]:
+    return [name for name in _python_threads() if name not in _RESTARTED_THREADS]
+
+
+def _hazards_in_trials() -> list[str]:
+    flush_buffers()
+    restarted = _python_threads()
+    if not holds_in_fork(lambda: _python_threads() == restarted):
+        return [f"thread {name!r}" for name in restarted] or ["a thread that starts after a fork"]
+    if has_repeating_generator():
+        return ["random.Random() instance"]
+    handlers = [each for each in _exit_handlers() if each not in _NODE_ONLY_HANDLERS]
+    unknown = [each for each in handlers if not _runs_in_workers(each)]
+    _harmless_handlers.extend(
+        each for each in unknown if _is_from_library(each) and _is_harmless(each)
+    )
+    return sorted({_describe(each) for each in unknown if not _runs_in_workers(each)})
+
+
+def _lasting_native_threads() -> set[str]:
+    clock = Clock()
+    deadline = clock.monotonic() + _THREAD_EXIT_SECONDS
+    while (names := _native_threads() - _DISPENSABLE_THREADS) and clock.monotonic() < deadline:
+        clock.wait(threading.Event(), 0.005)
+    return names
+
+
+def _native_threads() -> set[str]:
+    # Use the pid for the main thread, because its native_id is stale after a fork.
+    python = {os.getpid(), *(each.native_id for each in threading.enumerate())}
+    names = set()
+    for task in Path("/proc/self/task").iterdir():
+        if int(task.name) not in python:
+            with contextlib.suppress(OSError):
+                names.add((task / "comm").read_text(errors="replace").strip())
+    return names
+
+
+def _runs_in_workers(handler: object) -> bool:
+    return _package(handler) in _FORK_AWARE_PACKAGES or handler in _harmless_handlers
+
+
+def _is_from_library(handler: object) -> bool:
+    if isinstance(handler, functools.partial):
+        return _is_from_library(handler.func)
+    # For a bound method, require that its instance is from a library too. A library's method may
+    # call the overrides in a project's subclass.
+    if isinstance(handler, MethodType):
+        return _is_from_library(handler.__func__) and _is_from_library(handler.__self__)
+    module = _module(handler)
+    path = getattr(sys.modules.get(module), "__file__", None) or ""
+    return module in sys.builtin_module_names or is_library(path)
+
+
+def _is_harmless(handler: object) -> bool:
+    others = [each for each in _exit_handlers() if each != handler]
+    files = [each for each in _buffers if isinstance(each, io.IOBase)]
+
+    def run_alone() -> None:
+        for other in others:
+            atexit.unregister(other)
+        # Run the handler through atexit, because only atexit knows its arguments.
+        atexit._run_exitfuncs()
+        _flush(files)
+
+    return has_private(atexit, "_run_exitfuncs") and stays_in_process(run_alone)
+
+
+def _flush(buffers: Iterable[Any]) -> None:
+    for each in list(buffers):
+        with contextlib.suppress(Exception):
+            each.flush()
+
+
+def _detach_pool(connection: Any) -> object:
+    # Django has no public way to drop a pool without closing its connections.
+    options = connection.settings_dict["OPTIONS"]
+    if connection.vendor == "postgresql" and options.get("pool"):
+        if has_private(connection, "_connection_pools"):
+            return connection._connection_pools.pop(connection.alias, None)
+        # Disable pooling, because the inherited pool holds the parent's sessions.
+        del options["pool"]
+    return None
+
+
+def _sockets() -> list[int]:
+    """Return the sockets that this process opened; inheritable ones came from its parent."""
+    found = []
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if stat.S_ISSOCK(os.fstat(descriptor).st_mode) and not os.get_inheritable(descriptor):
+                found.append(descriptor)
+    return found
+
+
+def _exit_handlers() -> list[Any]:
+    """List the atexit handlers.
+
+    atexit has no function for this, but ``unregister`` compares each handler with its argument, so
+    an object with a custom ``__eq__`` can record them.
+    """
+    handlers: list[Any] = []
+
+    class Recorder:
+        def __eq__(self, other: object) -> bool:
+            handlers.append(other)
+            return False
+
+    atexit.unregister(Recorder())  # type: ignore[arg-type]
+    return handlers
+
+
+def _describe(handler: object) -> str:
+    if isinstance(handler, functools.partial):
+        return _describe(handler.func)
+    name = getattr(handler, "__qualname__", type(handler).__qualname__)
+    return f"atexit handler of {_package(handler)!r} ({name})"
+
+
+def _package(handler: object) -> str:
+    return _module(handler).partition(".")[0]
+
+
+def _module(handler: object) -> str:
+    return getattr(handler, "__module__", None) or type(handler).__module__

@@ -44,7 +44,6 @@ from distcron_app.views.actions.results import (
     why_unchanged,
 )
 from distcron_app.views.actions.schedules import selected_batch
-lazy from distcron_app.admin.schedule_list import ScheduleListAdmin
 
 _MAX_LISTED_SCHEDULES = 100
 # Limit the schedules per request, because each is loaded so that the ModelAdmin can check the
@@ -85,7 +84,7 @@ class AdminAction(BatchConfirmation):
     # For an action with a preview, the verb in the idempotency keys of its operation.
     key_verb: ClassVar[str] = ""
 
-    def __init__(self, model_admin: ScheduleListAdmin, ids: Sequence[int] | None) -> None:
+    def __init__(self, model_admin: DashboardLinksMixin, ids: Sequence[int] | None) -> None:
         """``ids`` is the change list's selection; without it, it is read from the request."""
         self.model_admin, self.ids, self.site = model_admin, ids, model_admin.admin_site.name
         self.preview: ActionPreview | None = None
@@ -98,7 +97,7 @@ class AdminAction(BatchConfirmation):
 
     @classmethod
     def forbidden(
-        cls, model_admin: ScheduleListAdmin, request: HttpRequest, schedules: Iterable[Schedule]
+        cls, model_admin: DashboardLinksMixin, request: HttpRequest, schedules: Iterable[Schedule]
     ) -> set[int]:
         """Return the ids of the schedules for which the admin class refuses the action."""
         allows = permission_test(model_admin, request, cls.verb)

@@ -14,6 +14,7 @@ from django.utils.translation import ngettext
 
 from distcron_app.admin import base, display
 from distcron_app.admin.actions import ActionPreview, AdminAction
+from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
@@ -49,7 +50,6 @@ from distcron_app.views.actions.results import (
     run_schedules,
     summarize,
 )
-lazy from distcron_app.admin.schedule_list import ScheduleListAdmin
 
 # The actions that have a button on the change form.
 _OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")
@@ -259,7 +259,7 @@ ADMIN_ACTIONS: dict[str, type[AdminAction]] = {
 
 
 def confirm(
-    model_admin: ScheduleListAdmin,
+    model_admin: DashboardLinksMixin,
     request: HttpRequest,
     name: str,
     ids: Sequence[int] | None = None,
@@ -279,7 +279,7 @@ def confirm(
 
 
 def offered_actions(
-    model_admin: ScheduleListAdmin,
+    model_admin: DashboardLinksMixin,
     request: HttpRequest,
     schedules: Sequence[Schedule],
     names: Iterable[str] = tuple(ADMIN_ACTIONS),
@@ -296,7 +296,7 @@ def offered_actions(
 
 
 def object_tools(
-    model_admin: ScheduleListAdmin, request: HttpRequest, schedule: Schedule
+    model_admin: DashboardLinksMixin, request: HttpRequest, schedule: Schedule
 ) -> list[dict[str, str]]:
     """Return the URL and label of each action button on the schedule's change form."""
     site = model_admin.admin_site.name

@@ -5,8 +5,6 @@ from datetime import datetime
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
-from distcron_app.models.timetables import calendar_of, skipped_days
-from distcron_app.timetable.calendars import Exclusions
 from distcron_app.timetable.forecast import Stretch, end_of_runs
 from distcron_app.timetable.kinds import MICROSECOND
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
@@ -61,11 +59,9 @@ class Prediction:
         if not left or first is None:
             return left == 0 and at not in self.catch_up
         before = Stretch(self._schedule.timetable(), first - MICROSECOND, at - MICROSECOND)
-        return before.size >= left and bool(end_of_runs(before.without(self._exclusions), left))
-
-    @property
-    def _exclusions(self) -> Exclusions | None:
-        return skipped_days(calendar_of(self._schedule), self._schedule.calendar_action)
+        if before.size < left:
+            return False
+        return bool(end_of_runs(before.without(self._schedule.skipped_days()), left))
 
     def _plan_catch_up(self, now: datetime) -> None:
         """Fill ``catch_up`` by planning as a node would if it resumed the schedule at ``now``."""
@@ -74,7 +70,8 @@ class Prediction:
         if due is None or due > now:
             return
         grace = get_config().allowed_delay_seconds(rules.misfire_grace_seconds)
-        planner = SchedulePlanner(schedule.pk, rules, schedule.timetable(), self._exclusions, grace)
+        timetable, holidays = schedule.timetable(), schedule.skipped_days()
+        planner = SchedulePlanner(schedule.pk, rules, timetable, holidays, grace)
         while due is not None and due <= now and self.runs_left != 0:
             step = planner.step(due, now, self.runs_left)
             if step.run is not None:

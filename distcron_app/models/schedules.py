@@ -40,12 +40,12 @@ from distcron_app.models.schedule_fields import (
     TIMETABLE_FIELDS,
 )
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
-from distcron_app.models.timetables import calendar_of, skipped_days, timetable_of
+from distcron_app.models.timetables import UsedCalendar, skipped_days, timetable_of
 from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 lazy from distcron_app.models import predictions
-lazy from distcron_app.timetable import grammar, kinds, rules, spread, zones
+lazy from distcron_app.timetable import calendars, grammar, kinds, rules, spread, zones
 lazy from distcron_app.timetable import text as timetable_text
 lazy from distcron_app.timetable.text import chains as chain_text
 
@@ -427,11 +427,15 @@ class Schedule(Policies):
         so. Times that it skips are still produced, so that each is recorded as a skipped run.
         """
         columns = tuple(getattr(self, name) for name in TIMETABLE_FIELDS)
-        return timetable_of(columns, calendar_of(self), self.calendar_action)
+        return timetable_of(columns, self._used_calendar(), self.calendar_action)
+
+    def skipped_days(self) -> calendars.Exclusions | None:
+        """Return the calendar's holidays if runs on them are skipped, or else None."""
+        return skipped_days(self._used_calendar(), self.calendar_action)
 
     def excluded(self, instant: datetime) -> str:
         """Return the translated reason why the holiday calendar skips ``instant``, or ""."""
-        days = skipped_days(calendar_of(self), self.calendar_action)
+        days = self.skipped_days()
         return "" if days is None else days.excluded(instant)
 
     def spread(self, instant: datetime) -> datetime:
@@ -744,6 +748,10 @@ class Schedule(Policies):
             fields |= PLAN_FIELDS
         self.version += 1
         return frozenset(fields | {"version", "updated_at"})
+
+    def _used_calendar(self) -> UsedCalendar | None:
+        calendar = self.calendar
+        return None if calendar is None else (calendar.pk, calendar.revision, self.timezone)
 
     def _keeps_unanchored_interval(self) -> bool:
         """Return whether the interval was stored without a start, and is unchanged.

@@ -11,17 +11,10 @@ from distcron_app.errors import TimetableError
 from distcron_app.models.calendars import exclusions_of, stored_days
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.timetable.limits import MAX_CRON_LINES
-lazy from distcron_app.models.schedules import Schedule
 lazy from distcron_app.timetable import calendars, kinds, rules
 
 # A holiday calendar as a schedule uses it: its id and revision, and the schedule's time zone.
 type UsedCalendar = tuple[int, UUID, str]
-
-
-def calendar_of(schedule: Schedule) -> UsedCalendar | None:
-    """Return the schedule's holiday calendar, if it has one."""
-    calendar = schedule.calendar
-    return None if calendar is None else (calendar.pk, calendar.revision, schedule.timezone)
 
 
 def timetable_of(

@@ -6,8 +6,7 @@ from distcron_app.workers.output import capture
 
 
 def uninstall_capture() -> None:
-    for patch in capture._PATCHES:
-        patch.uninstall()
+    capture._PATCH.uninstall()
     for name in ("stdout", "stderr"):
         if isinstance(stream := getattr(sys, name), capture._Router):
             setattr(sys, name, stream.original)

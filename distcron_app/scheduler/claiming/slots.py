@@ -113,7 +113,8 @@ class Slots:
         """Return how many runs may be claimed, and how many more of the reserved priority."""
         taken = len(self.waiting) + self.in_flight
         ahead = min(self._ahead(CLAIM_AHEAD_SECONDS), self.prefetch.max_claim_size)
-        free = max(0, self._usable + ahead - taken)
+        # Claim one run even without memory for it, so that it gets the next free worker.
+        free = max(0, max(1, self._usable) + ahead - taken)
         urgent = self.in_flight - len(self._ordinary)
         urgent += sum(map(self._is_urgent, self.waiting))
         capacity = max(0, free - max(0, self._config.reserved_slots - urgent))

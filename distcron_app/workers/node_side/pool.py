@@ -251,14 +251,16 @@ class ProcessPool:
 
     def slots_without_memory(self, workload: Workload, free: int) -> int:
         """Return how many of the workload's ``free`` slots lack a worker and memory for one."""
-        # A node without workers has to try one, or it would never run anything.
-        places = self._threads * max(self._affordable, not self.in_flight) - len(self._waiting)
+        places = self._threads * self._affordable - len(self._waiting)
+        if workload is TASKS and not self.taken_slots(SCHEDULES):
+            places -= self._threads  # Leave a worker for the schedules.
         if places < free:
             for worker in self._workers:
                 is_usable = worker.workload is workload or not worker.running
                 if is_usable and worker.kind == self._usual_kind and not worker.is_retired:
                     places += self._threads - len(worker.running)
-        return max(0, free - max(0, places))
+        # An idle node tries one run in any case, or it might never run anything.
+        return max(0, free - max(places, not self.in_flight))
 
     @property
     def process_mb(self) -> float:

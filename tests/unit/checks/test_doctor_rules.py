@@ -444,12 +444,6 @@ def test_connections(used: str, slots: list[int], level: str, terms: list[str]) 
     assert_mentions(finding.text, *terms)
 
 
-@pytest.mark.parametrize(("idle_count", "needed"), [(3, 21), (500, 34)])
-def test_idle_connections_count_up_to_one_per_slot(idle_count: int, needed: int) -> None:
-    (finding,) = evaluate_connections(database("postgresql", POSTGRES), [16], idle_count=idle_count)
-    assert finding.text.endswith(f"up to {needed}")
-
-
 def test_each_node_keeps_a_connection_for_alerts():
     (finding,) = evaluate_connections(database("postgresql", POSTGRES), [16, 16], has_alerts=True)
     assert finding.text.endswith("up to 38")

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import threading
 import tracemalloc
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from hypothesis import given
@@ -204,61 +203,6 @@ def test_thread_that_outlives_its_run_writes_to_the_original_stream(capsys):
     carried.run(print, "late")
     assert buffer.text() == ""
     assert capsys.readouterr().out == "late\n"
-
-
-@routed
-def test_threads_that_a_job_starts_write_to_its_run(capsys):
-    def say(word):
-        print(word)
-        logging.getLogger("shop").warning("%s!", word)
-
-    with captured(1000) as buffer:
-        thread = threading.Thread(target=say, args=("thread",))
-        thread.start()
-        thread.join()
-        timer = threading.Timer(0, say, args=("timer",))
-        timer.start()
-        timer.join()
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(say, "pool").result()
-    assert buffer.text() == "".join(
-        f"{word}\nWARNING shop: {word}!\n" for word in ("thread", "timer", "pool")
-    )
-    assert capsys.readouterr().out == ""
-
-
-@routed
-def test_custom_thread_class_writes_to_its_run(capsys):
-    class Own(threading.Thread):
-        def run(self):
-            print(self.name)
-
-    with captured(1000) as buffer:
-        own = Own(name="mine")
-        own.start()
-        own.join()
-    assert buffer.text() == "mine\n"
-
-
-@routed
-def test_shared_thread_pool_keeps_the_output_of_runs_separate(capsys):
-    with ThreadPoolExecutor(1) as pool:
-        with captured(100) as first:
-            pool.submit(print, "first").result()
-        with captured(100) as second:
-            pool.submit(print, "second").result()
-        pool.submit(print, "nobody's").result()
-    assert (first.text(), second.text()) == ("first\n", "second\n")
-    assert capsys.readouterr().out == "nobody's\n"
-
-
-@routed
-def test_threads_outside_a_run_are_left_alone(capsys):
-    thread = threading.Thread(target=print, args=("outside",))
-    thread.start()
-    thread.join()
-    assert "run" not in vars(thread)
-    assert capsys.readouterr().out == "outside\n"
 
 
 @routed

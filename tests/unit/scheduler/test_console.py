@@ -38,6 +38,7 @@ FIELDS = {
     "stack": ["main"],
     "fault": "loop_blocked",
     "grown_mb": 900,
+    "process_mb": 50,
     "jobs": ["shop.leak"],
     "schedules": ["a\nb"],
     "ended": Counter(),

@@ -19,6 +19,9 @@ class Pool:
     def taken_slots(self, workload):
         return self.taken
 
+    def slots_without_memory(self, workload, free):
+        return 0
+
     def room(self, workload):
         return CONFIG.slots - self.taken
 

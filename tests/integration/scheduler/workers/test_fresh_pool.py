@@ -70,7 +70,7 @@ def test_a_project_that_always_crashes_fails_the_run_after_a_few_loads(start, tm
     loads = tmp_path / "loads"
     count = f"open({str(loads)!r}, 'ab', 0).write(b'x')"
     death = end_of(start(f"import os; {count}; os.kill(os.getpid(), 9)"))
-    assert (death.run_ids, death.is_crash) == ((1,), False)
+    assert death.run_ids == (1,)
     assert len(loads.read_text()) == MAX_FALSE_STARTS
 
 

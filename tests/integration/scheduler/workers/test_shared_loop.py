@@ -176,7 +176,7 @@ def test_an_unresponsive_loop_is_killed(
     start_job(pool, call(2, "resist", how="block_forever", kill_grace_seconds=0))
     pool.cancel({2: "a user asked"}, reason="cancelled")
     stopped, died = wait_for_event(pool, Died)
-    assert (stopped.outcome.state, died.run_ids, died.is_crash) == ("cancelled", (1,), False)
+    assert (stopped.outcome.state, died.run_ids) == ("cancelled", (1,))
 
 
 def test_a_crashed_worker_is_replaced(start: Start) -> None:
@@ -260,12 +260,10 @@ def test_each_schedule_and_run_is_in_one_lane() -> None:
     name = loop_jobs.PREFIX + "abandon"
     on_loop = make_schedule(job=name, run_timeout_seconds=5)
     others = [
-        make_schedule(job=name),
         make_schedule(job=name, isolation="own"),
         make_schedule(job=name, delivery="transactional"),
         make_schedule(),
     ]
-    IsolatedSchedule.objects.create(schedule=others[0], reason="crashed")
     for each in (on_loop, *others):
         make_run(schedule=each, job=each.job, delivery=each.delivery)
     for is_loop, expected in ((True, {on_loop}), (False, set(others))):

@@ -91,18 +91,18 @@ def test_a_worker_declines_a_run_after_its_deadline_and_then_gets_more_time(make
 
 def test_a_later_run_does_not_renew_the_deadline_of_an_earlier_one(make_pool, tmp_path):
     clock, gate = OffsetClock(), tmp_path / "gate"
-    pool = make_pool(processes=1, threads=1, clock=clock)
+    pool = make_pool(processes=1, threads=2, clock=clock)
     (worker,) = pool._workers
-    # The only thread is busy, so the next two runs wait in the worker together.
-    pool.submit([assignment(1, "tests.stubborn", gate=str(gate))])
-    collect(pool, lambda seen: seen and pool.placement(1).pid)
+    # Both threads are busy, so the next two runs wait in the worker together.
+    pool.submit([assignment(pk, "tests.stubborn", gate=str(gate)) for pk in (0, 1)])
+    collect(pool, lambda seen: len(seen) == 2)
     clock.ahead = -worker.take_seconds - 1
     pool.submit([assignment(2, text="late")])
     clock.ahead, worker.take_seconds = 0, 600
     pool.submit([assignment(3, text="in time")])
     gate.touch()
     events = collect(pool, lambda _seen: not pool.in_flight)
-    assert (sorted(ended(events)), returned(events)) == ([1, 3], [2])
+    assert (sorted(ended(events)), returned(events)) == ([0, 1, 3], [2])
 
 
 @pytest.mark.tier("ci")

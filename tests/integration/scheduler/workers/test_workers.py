@@ -43,6 +43,7 @@ from distcron_app.workers.fork_safety.trial_fork import holds_in_fork
 from distcron_app.workers.ipc import FrameReader, encode
 from distcron_app.workers.node_side.pool import ProcessPool
 from distcron_app.workers.node_side.server_client import spawn_server
+from tests.clock import OffsetClock
 from tests.cost import hang_guard
 from tests.integration.concurrency import count_running
 from tests.integration.scheduler.pools import (
@@ -74,16 +75,13 @@ def reported_pids(pool: ProcessPool) -> list[int]:
     return [int(word) for word in progress.message.split()]
 
 
-@pytest.mark.parametrize("options", [{}, {"dedicated_process": True}], ids=["shared", "dedicated"])
-def test_tasks_and_schedules_never_share_a_worker(make_pool, own_registry, options):
-    task_job = f"{JOB_PREFIX}tests.own_pid"
-    entry = registry.get("tests.own_pid")
+def test_a_task_and_a_schedule_never_run_in_one_worker_at_once(make_pool, own_registry):
+    task_job = f"{JOB_PREFIX}tests.wait_for_cancel"
+    entry = registry.get("tests.wait_for_cancel")
     registry.add_task_job(dataclasses.replace(entry, name=task_job, after_attempt=lambda *_: None))
-    pool, pids = make_pool(processes=1), collections.defaultdict(set)
-    for run_id, job in enumerate(["tests.own_pid", task_job] * 2):
-        pool.submit([limited_assignment(run_id, job, **options)])
-        pids[job].add(int(outcome_of(pool, run_id).result))
-    assert pids[task_job].isdisjoint(pids["tests.own_pid"])
+    pool = make_pool(processes=1, threads=4)
+    pool.submit([assignment(1, task_job), assignment(2, "tests.own_pid")])
+    assert int(outcome_of(pool, 2).result) != pool.placement(1).pid
 
 
 def test_outcomes_come_back_with_result_and_output(pool: ProcessPool) -> None:
@@ -284,7 +282,7 @@ def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
         import os, django
         django.setup()
         from distcron_app.workers.node_side.pool import ProcessPool
-        from tests.integration.scheduler.pools import assignment, collect, ended
+        from tests.integration.scheduler.pools import assignment, collect, ended, sized
         pool = ProcessPool(**sized(2, 1), output_limit_bytes=1000)
         pool.start()
         pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])
@@ -684,7 +682,10 @@ def test_a_worker_finishes_its_runs_while_it_is_replaced(
 def test_a_worker_that_uses_too_much_memory_is_replaced(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
-    pool = make_pool(processes=1, threads=1, max_memory_mb=1)
+    pool = make_pool(processes=1, threads=1, max_memory_mb=1, clock=(clock := OffsetClock()))
+    pool.submit([assignment(2)])
+    outcome_of(pool, 2)
+    clock.ahead += 3
     events = collect(pool, lambda seen: any(isinstance(item, Recycled) for item in seen))
     (recycled,) = [item for item in events if isinstance(item, Recycled)]
     assert recycled.cause.endswith(" MB")

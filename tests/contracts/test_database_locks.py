@@ -307,8 +307,13 @@ class TestPostgresLocks(SessionContract):
             assert [info.name for info in backend.held()] == ["schedule:1"]
 
     def test_foreign_holder_of_a_key_is_named(self, backend, shared_postgres):
-        number = backend._locks.key("name:export")[1]
+        won = take(backend, "name:export")
         with shared_postgres.connect() as link:
+            (number,) = link.execute(
+                "SELECT classid::bigint << 32 | objid::bigint FROM pg_locks"
+                " WHERE locktype = 'advisory'"
+            ).fetchone()
+            backend.release(won.values())
             link.execute("SET application_name = 'psql'")
             link.execute("SELECT pg_advisory_lock(%s::bigint)", [number])
             assert take(backend, "name:export") == {}
@@ -579,9 +584,11 @@ def test_standby_is_refused(own_postgres, use_database, start):
 def test_names_with_one_key_exclude_each_other_in_one_session(shared_postgres, use_database, start):
     alias = use_database(shared_postgres.url)
     backend, other = start(alias, "keys"), start(alias, "keys")
-    paired, number = backend._locks.key("name:export")
-    same = f"#{number % 2**64:016x}"
-    assert backend._locks.key(same) == (paired, number) == (False, number)
+    won = take(backend, "name:export")
+    # A node that does not know the name lists the lock by its key.
+    (same,) = (info.name for info in start(alias, "keys").held())
+    assert same != "name:export"
+    backend.release(won.values())
     assert set(take(backend, "name:export", same)) == {"name:export"}
     assert take(backend, same) == {}
     backend.force_release("name:export")

@@ -52,6 +52,9 @@ class Pool:
     def room(self, workload: Workload) -> int:
         return self.free_slots
 
+    def slots_without_memory(self, workload: Workload, free: int) -> int:
+        return 0
+
     def submit(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
         self.runs += [each.run_id for each in assignments]
 

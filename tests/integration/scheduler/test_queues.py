@@ -1,6 +1,5 @@
 """Queues, priorities and reserved slots."""
 
-import argparse
 import dataclasses
 from collections.abc import Iterator
 from datetime import timedelta
@@ -144,58 +143,58 @@ class TestReservedSlots:
         assert [run.run_id for run in runs] == [low.pk]
 
 
+def turn(loop: Loop) -> None:
+    """Run one iteration of the node's loop. This needs a transactional test."""
+    loop.scheduler._run_once()
+
+
+@pytest.mark.django_db(transaction=True)
 class TestQueuePolling:
     @pytest.fixture
-    def fast(self, monkeypatch: pytest.MonkeyPatch) -> tuple[Loop, list[float]]:
-        """Return a node with short jobs, and the times of its queue polls. Each takes 0.5 s."""
+    def loop(self, monkeypatch: pytest.MonkeyPatch) -> Loop:
+        """Return a node with short jobs, whose database takes 0.2 s to read the queue."""
         loop = Loop(4)
-        polls: list[float] = []
-        look = loop.scheduler._claimers[0].dispatcher.claim_queued
+        claim_queued = Dispatcher.claim_queued
 
         def slowly(*args: Any, **options: Any) -> lifecycle.Claimed:
-            polls.append(loop.clock.ahead)
-            loop.clock.ahead += 0.5
-            return look(*args, **options)
+            loop.clock.ahead += 0.2
+            return claim_queued(*args, **options)
 
-        monkeypatch.setattr(loop.scheduler._claimers[0].dispatcher, "claim_queued", slowly)
+        monkeypatch.setattr(Dispatcher, "claim_queued", slowly)
         for run_id in loop.accept(0, 0, 0, 0):
             loop.end(run_id, seconds=0.0001)
-        loop.scheduler._supervisor.slots.prefetch.record_poll(is_busy=True)
-        assert loop.scheduler._supervisor.slots.has_short_jobs
-        return loop, polls
+        return loop
 
-    def test_an_empty_queue_is_polled_periodically(self, fast: tuple[Loop, list[float]]) -> None:
-        loop, polls = fast
-        for _turn in range(10):
-            loop.scheduler._claimers[0]._claim_queued()
-        assert polls == [0.0]
-        loop.clock.ahead += loop.scheduler._session.config.poll_seconds
-        loop.scheduler._claimers[0]._claim_queued()
-        assert len(polls) == 2
+    def test_an_empty_queue_is_polled_periodically(self, loop: Loop) -> None:
+        turn(loop)
+        run = make_run(state="queued", due_at=whole_second(-1))
+        turn(loop)
+        assert not loop.in_flight
+        loop.clock.ahead += CONFIG.poll_seconds
+        turn(loop)
+        assert loop.in_flight == {run.pk}
 
-    def test_a_non_empty_queue_is_polled_in_each_iteration(
-        self, fast: tuple[Loop, list[float]]
-    ) -> None:
-        loop, polls = fast
+    def test_a_non_empty_queue_is_polled_in_each_iteration(self, loop: Loop) -> None:
         make_run(state="queued", due_at=database_now() + timedelta(seconds=0.9))
-        for _turn in range(3):
-            loop.scheduler._claimers[0]._claim_queued()
-        assert len(polls) == 3
+        turn(loop)
+        run = make_run(state="queued", due_at=whole_second(-1))
+        turn(loop)
+        assert loop.in_flight == {run.pk}
 
 
-class TestSweeping:
-    @pytest.mark.django_db(transaction=True)
-    def test_due_schedules_are_claimed_before_the_sweep(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        loop = Loop(1)
-        order: list[str] = []
-        monkeypatch.setattr(loop.scheduler, "_sweep", lambda: order.append("sweep"))
-        monkeypatch.setattr(loop.scheduler, "_claim", lambda: order.append("claim") or 0.0)
-        for is_due in (True, False):
-            monkeypatch.setattr(Dispatcher, "is_due", is_due)
-            loop.scheduler._run_once()
-        assert order == ["claim", "sweep", "claim"]
+@pytest.mark.django_db(transaction=True)
+def test_due_schedules_are_claimed_before_the_sweep(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = Loop(1)
+    due_schedule(ago=1)
+    paused = make_schedule(state="paused", paused_until=whole_second(-1))
+    with monkeypatch.context() as patch:
+        patch.setattr(Dispatcher, "is_due", True)
+        turn(loop)
+    paused.refresh_from_db()
+    assert (len(loop.in_flight), paused.state) == (1, "paused")
+    turn(loop)
+    paused.refresh_from_db()
+    assert paused.state == "active"
 
 
 class TestStarting:
@@ -212,8 +211,6 @@ class TestStarting:
         loop = Loop(3, reserved_slots=1)
         low = loop.accept(0, 0, 0, 49)
         assert len(loop.in_flight) == 2
-        assert loop.scheduler._supervisor.slots.capacity() == (0, 0)
-        assert not loop.scheduler._supervisor.slots.can_start
         (high,) = loop.accept(50)
         assert high in loop.in_flight
         assert len(loop.in_flight) == 3
@@ -223,15 +220,20 @@ class TestStarting:
         loop.end(next(iter(loop.in_flight)))
         assert len(loop.in_flight & set(low)) == 2
 
-    def test_capacity_counts_the_reserved_slots_apart(self) -> None:
+    @pytest.mark.django_db(transaction=True)
+    def test_a_node_claims_only_high_priority_runs_for_its_reserved_slots(self) -> None:
         loop = Loop(4, reserved_slots=2)
-        assert loop.scheduler._supervisor.slots.capacity() == (2, 2)
-        (high,) = loop.accept(90)
-        assert loop.scheduler._supervisor.slots.capacity() == (2, 1)
-        loop.accept(0, 0)
-        assert loop.scheduler._supervisor.slots.capacity() == (0, 1)
-        loop.end(high)
-        assert loop.scheduler._supervisor.slots.capacity() == (0, 2)
+        loop.accept(90)
+        for priority in (0, 0, 0):
+            make_run(state="queued", priority=priority, due_at=whole_second(-1))
+        turn(loop)
+        for priority in (60, 60):
+            make_run(state="queued", priority=priority, due_at=whole_second(-1))
+        loop.clock.ahead += CONFIG.poll_seconds
+        turn(loop)
+        running = Run.objects.filter(pk__in=loop.in_flight)
+        assert sorted(run.priority for run in running) == [0, 0, 60, 90]
+        assert sorted(run.priority for run in Run.objects.filter(state="queued")) == [0, 60]
 
     def test_no_run_is_stored_as_running_without_a_free_thread(self) -> None:
         loop = Loop(2)
@@ -265,31 +267,34 @@ class TestStarting:
         loop.scheduler._shutdown.begin_drain()
         loop.pool.runs.remove(run_id)
         loop.scheduler._supervisor.handle_events([Returned((run_id,))])
-        loop.scheduler._run_once()
+        turn(loop)
         run = Run.objects.get(pk=run_id)
         assert (run.state, run.attempt, loop.in_flight) == ("queued", 0, set())
 
-    def test_claimed_work_that_finds_no_slot_goes_back_to_the_queue(self) -> None:
+    @pytest.mark.django_db(transaction=True)
+    @pytest.mark.parametrize(("seconds", "state"), [(0, "claimed"), (3, "queued")])
+    def test_claimed_work_that_finds_no_slot_goes_back_to_the_queue(
+        self, seconds: int, state: str
+    ) -> None:
         loop = Loop(1)
-        _long, claimed, started = loop.accept(0, 0, 0)
-        assert not loop.scheduler._supervisor.slots.is_blocked
-        loop.scheduler._supervisor.slots.prefetch._ended_at -= 60
-        assert loop.scheduler._supervisor.slots.is_blocked
-        loop.scheduler._supervisor.requeue_waiting()
-        waiting = Run.objects.filter(pk__in=[claimed, started])
-        assert {(run.state, run.attempt) for run in waiting} == {("queued", 0)}
+        _long, *waiting = loop.accept(0, 0, 0)
+        loop.clock.ahead += seconds
+        loop.pool.poll = lambda timeout: []
+        loop.scheduler._wait_for_events(0)
+        turn(loop)
+        runs = Run.objects.filter(pk__in=waiting)
+        assert {(run.state, run.attempt) for run in runs} == {(state, 0)}
 
+    @pytest.mark.django_db(transaction=True)
     def test_a_waiting_run_is_claimed_in_the_iteration_in_which_its_blocker_ends(self) -> None:
         """In the next one it would be up to a poll late, each time."""
         loop = Loop(2)
         schedule = due_schedule(ago=1, overlap="queue_one")
-        loop.scheduler._claim()
-        loop.scheduler._supervisor.start_ready()
+        turn(loop)
         (first,) = loop.in_flight
         waiting = make_run(schedule=schedule, state="queued", reason="overlap")
         loop.end(first)
-        loop.scheduler._claim()
-        loop.scheduler._supervisor.start_ready()
+        turn(loop)
         assert loop.in_flight == {waiting.pk}
 
     def test_a_run_asked_to_stop_while_waiting_is_cancelled_when_it_starts(self) -> None:
@@ -313,6 +318,11 @@ class TestStarting:
         assert loop.scheduler._shutdown.finish_drain() is None
         loop.end(*loop.in_flight)
         assert not loop.in_flight
+
+
+def parse_queues(text: str) -> tuple[str, ...]:
+    parser = runscheduler.Command().create_parser("manage.py", "runscheduler")
+    return parser.parse_args(["--queues", text]).queues
 
 
 class TestRefusals:
@@ -346,11 +356,11 @@ class TestRefusals:
 
     @pytest.mark.parametrize("text", ["", " , ", "a b", "x" * 51])
     def test_the_option_refuses_an_invalid_queue_name(self, text: str) -> None:
-        with pytest.raises(argparse.ArgumentTypeError):
-            runscheduler._queues(text)
+        with pytest.raises(CommandError, match="--queues"):
+            parse_queues(text)
 
     def test_the_option_takes_several_and_each_once(self) -> None:
-        assert runscheduler._queues("default, reports,default") == ("default", "reports")
+        assert parse_queues("default, reports,default") == ("default", "reports")
 
     def test_options_that_leave_only_reserved_slots_are_refused(self, settings: Any) -> None:
         settings.DISTCRON = {**settings.DISTCRON, "RESERVED_SLOTS": 2}

@@ -94,7 +94,7 @@ def test_the_parent_gets_a_wakeup_that_the_node_read_too_late(scheduler, sleeps,
 
 @pytest.mark.tier("ci")
 def test_the_pipe_follows_the_id_of_a_node_that_was_declared_dead(scheduler):
-    assert read_pipes().held == {scheduler._session.node_id}
+    assert read_pipes().held == {Node.objects.get().pk}
     Node.objects.update(state="dead")
     scheduler._session.reregister()
     run_until_asleep(scheduler)
@@ -106,10 +106,11 @@ def test_the_pipe_follows_the_id_of_a_node_that_was_declared_dead(scheduler):
 
 @pytest.mark.tier("ci")
 def test_the_loop_replaces_another_containers_sleeper_and_stays_awake(scheduler):
+    own = Node.objects.get()
     make_sleeper(started_at=database_now() - HOUR)
     scheduler._run_once()
 
-    assert Node.objects.alive().get().pk == scheduler._session.node_id
+    assert Node.objects.alive().get() == own
     wake = scheduler._next_wake()
     assert (wake.allows_sleep, wake.reason) == (False, "unreachable_node")
 

@@ -33,6 +33,7 @@ BENCHMARKS: Mapping[str, int] = {
     "soak": 37,
     "idle": 8,
     "footprint": 8,
+    "light_node": 3,
     "many_schedules": 8,
     "lag": 4,
     "locks": 3,

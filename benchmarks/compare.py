@@ -43,23 +43,30 @@ def main() -> int:
     parser.add_argument("commits", nargs="+", metavar="COMMIT")
     parser.add_argument("--job", choices=WORKLOADS, nargs="+", default=["noop", "query", "celery"])
     parser.add_argument("--seconds", type=int, default=170, help="for each job")
+    parser.add_argument("--flags", default="", help="for the node of the working tree")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="distcron-bench-commits-") as folder:
         roots = {
             each: _export(each, Path(tempfile.mkdtemp(dir=folder))) for each in options.commits
         }
         roots[_CURRENT] = ROOT
-        are_worse = [_report(job, _measure(job, roots, options.seconds)) for job in options.job]
+        flags = options.flags.split()
+        are_worse = [
+            _report(job, _measure(job, roots, options.seconds, flags)) for job in options.job
+        ]
     return int(any(are_worse))
 
 
-def _measure(job: str, roots: Mapping[str, Path], seconds: int) -> dict[str, list[Figures]]:
+def _measure(
+    job: str, roots: Mapping[str, Path], seconds: int, flags: Sequence[str]
+) -> dict[str, list[Figures]]:
     """Return the figures of each burst after the warm-up, by version."""
     with contextlib.ExitStack() as stack:
         workloads = {}
         for name, root in roots.items():
             database = SqliteFile() if job.endswith("-sqlite") else None
-            nodes = stack.enter_context(Nodes(1, database=database))
+            options = flags if name == _CURRENT else ()
+            nodes = stack.enter_context(Nodes(1, *options, database=database))
             nodes.root = root
             workloads[name] = WORKLOADS[job](nodes)
             stack.enter_context(workloads[name].running())

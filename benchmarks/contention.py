@@ -51,7 +51,7 @@ def main() -> None:
     progress("starting the servers")
     postgres = PostgresServer(logs_statements=True)
     with Nodes(
-        options.nodes, "--processes", "1", "--log", "json", "-v", "2", database=postgres
+        options.nodes, "--processes=1", "--threads=8", "--log", "json", "-v", "2", database=postgres
     ) as nodes:
         progress(f"starting {options.nodes} nodes")
         nodes.start()

@@ -81,7 +81,7 @@ def main() -> None:
     options = read_options(__doc__, {"rounds": 3, "runs": 1_000}, {"rounds": 1}, CASES)
     environment = machine(*(name for name in PEERS if name in options.targets), **server_versions())
     rounds: dict[str, list[Figures]] = {case: [] for case in options.targets}
-    with Nodes(1, "--processes", str(WORKERS)) as nodes:
+    with Nodes(1, "--processes", str(WORKERS), "--threads", "8") as nodes:
         nodes.overrides = {"REDIS_URL": ""}
         nodes.postgres.copy_database("distcron", "empty")
         for number in range(1, options.rounds + 1):

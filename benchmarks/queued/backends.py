@@ -31,7 +31,7 @@ class Backend:
 BACKENDS: Mapping[str, Backend] = {
     OURS: Backend(
         path="distcron_app.task_backend.Backend",
-        commands=(("runscheduler",),),
+        commands=(("runscheduler", "--processes", str(WORKERS), "--threads", "8"),),
         table="distcron_run",
         due="""
             state = 'queued' AND trigger = 'task' AND due_at <= now() AND job NOT LIKE '%.paused'

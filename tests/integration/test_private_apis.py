@@ -5,7 +5,6 @@ import ast
 import atexit
 import contextlib
 import ctypes
-import dis
 import io
 import logging
 import re
@@ -13,7 +12,6 @@ import socket
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import celery
@@ -35,7 +33,6 @@ from distcron_app.database.compiled import Compiled
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.database.reuse import hooks
 from distcron_app.forms.overrides import OverrideForm
-from distcron_app.jobs import inspection
 from distcron_app.jobs.commands import command_line, command_parser
 from distcron_app.jobs.sending import celery_app
 from distcron_app.locks import redis_clients
@@ -98,20 +95,7 @@ def postgresql(**options):
 
 
 def patch_targets():
-    methods = threading.Thread.start, ThreadPoolExecutor.submit, logging.Logger.callHandlers
-    return *methods, sys.stdout, sys.stderr
-
-
-@listed(CONTRACTS, "Thread.start")
-def thread_start(monkeypatch):
-    assert output_of(lambda: in_thread(lambda: print("seen"))) == "seen\n"
-
-
-@listed(CONTRACTS, "ThreadPoolExecutor.submit")
-def executor_submit(monkeypatch):
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(int).result()
-        assert output_of(lambda: list(pool.map(print, ["seen"]))) == "seen\n"
+    return logging.Logger.callHandlers, sys.stdout, sys.stderr
 
 
 @listed(CONTRACTS, "Logger.callHandlers")
@@ -218,22 +202,6 @@ def log_handlers(monkeypatch):
     handler.encoding = None
     with handler._open() as stream:
         assert (stream.name, stream.mode) == (handler.baseFilename, "rb")
-
-
-@listed(CONTRACTS, "dis.opmap")
-def opcodes(monkeypatch):
-    def calls_a_method():
-        subprocess.run(["true"], check=True)
-
-    def imports():
-        from os import chdir  # noqa: F401
-
-    def assigns():
-        sys.stdout = None
-
-    assert dis.opmap.keys() >= inspection._OPERATIONS
-    for function in (calls_a_method, imports, assigns):
-        assert inspection._FOUND in inspection._code_references(function.__code__, globals())
 
 
 @listed(CONTRACTS, "parser._actions")
@@ -473,14 +441,6 @@ def without_a_list_of_log_handlers(monkeypatch):
     monkeypatch.setattr(log_records, "logging", SimpleNamespace())
     log_records.follow_rotations()
     assert handler.filters == []
-
-
-@listed(FALLBACKS, "dis.IMPORT_NAME")
-def without_an_opcode(monkeypatch):
-    monkeypatch.setattr(dis, "opmap", {**dis.opmap})
-    del dis.opmap["IMPORT_NAME"]
-    job(name="shop.plain")(lambda: None)
-    assert not inspection.needs_process.__wrapped__("shop.plain")
 
 
 @listed(FALLBACKS, "ArgumentParser._actions")

@@ -144,7 +144,7 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
         tasks.unique.enqueue("unmerged")
     ctl("run", "failing")
     if "distcron.IsolatedSchedule" in release.labels:
-        # This job only succeeds in a separate process.
+        # This job only succeeds in the main thread.
         ctl("run", "isolated")
         expected.add("isolated")
     if Schedule.objects.filter(environments="production"):

@@ -286,24 +286,22 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
     )
     (worker,) = children(nginx)
     programs = children(supervisor)
-    assert [open_file_limit(pid) for pid in (worker, *programs)] == [OPEN_FILES] * 4
-    names = "SELECT DISTINCT name FROM distcron_node WHERE state = 'active'"
-    host.wait_for(lambda: len(host.query(names)) == 2, "two nodes with different names")
+    assert [open_file_limit(pid) for pid in (worker, *programs)] == [OPEN_FILES] * 3
+    node_pid(host)
 
     assert_drains(host, supervisor.popen.terminate)
     assert supervisor.popen.wait(TIMEOUT) == 0
-    assert len(re.findall(r"stopped: node-\d \(exit status 0\)", supervisor.output)) == 2
+    assert "stopped: mysite-scheduler (exit status 0)" in supervisor.output
 
 
-def test_supervisor_runs_two_nodes_with_django_redis_locks(host, redis):
+def test_supervisor_runs_a_node_with_django_redis_locks(host, redis):
     settings = example(GUIDE, "settings.py, with django-redis")
     host.add_settings(settings.replace("redis://redis.internal:6379/1", redis.url))
     host.manage("migrate")
     install(host, "ini", "; /etc/supervisor/conf.d/mysite-scheduler")
     host.write("supervisord.conf", SUPERVISORD_CONF)
     supervisor = host.spawn("supervisord", "--nodaemon", "-c", "supervisord.conf")
-    nodes = "SELECT id FROM distcron_node WHERE state = 'active'"
-    host.wait_for(lambda: len(host.query(nodes)) == 2, "two nodes")
+    node_pid(host)
     findings = json.loads(host.manage("schedulerctl", "doctor", "--json", check=False).stdout)
     assert {each["code"]: each["level"] for each in findings["findings"]}["redis.lock"] == OK
     assert_drains(host, supervisor.popen.terminate)

@@ -68,7 +68,11 @@ def releases(host):
 def start_nodes(host, releases, count):
     host.manage("migrate")
     releases.install()
-    text = program("mysite-scheduler").replace("numprocs=2", f"numprocs={count}")
+    text = program("mysite-scheduler")
+    if count > 1:  # Each copy stands for another host.
+        copies = f" --name node-%(process_num)d\nnumprocs={count}\nprocess_name=%(process_num)d"
+        text = text.replace("--log json", f"--log json{copies}")
+        text = text.replace("scheduler.log", "scheduler-%(process_num)d.log")
     supervisor = start_supervisor(host, text)
     nodes(host, count=count)
     return supervisor
@@ -158,7 +162,7 @@ def test_the_scripts_deploy_and_roll_back_an_added_a_renamed_and_a_removed_job(
     directory = (host.path / "current").resolve()
     web = program("mysite-web").replace("127.0.0.1:8000", f"{HOST}:{port}")
     supervisor = start_supervisor(host, program("mysite-scheduler") + web)
-    nodes(host, count=2)
+    nodes(host, count=1)
     releases.wait_for("long-started", ["0"])
 
     assert "not_installed" in run_script(host, "deploy.sh", "broken", check=False).stderr

@@ -199,7 +199,7 @@ def test_each_variable_of_an_environment_file_is_read() -> None:
 
 
 def test_postgresql_has_connections_for_the_nodes_that_its_file_names() -> None:
-    node = 2 + DEFAULTS.slots
+    node = 3 + DEFAULTS.slots + 4  # A host with four cores has four slots for tasks.
     server = int(GUNICORN["workers"]) * int(GUNICORN["threads"])
     text = (DEPLOY / "postgresql" / "distcron.conf").read_text()
     assert f"Five nodes and two web servers: {5 * node + 2 * server}." in text

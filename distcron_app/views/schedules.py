@@ -262,9 +262,7 @@ class SchedulePage(Page):
     ) -> dict[str, Any]:
         """Return the duration and outcome charts."""
         timed = timed_runs(schedule.pk)
-        days = daily_counts(
-            schedule.pk, _chart_days(timed), self.membership.now, include_durations=False
-        )
+        days = daily_counts(schedule.pk, _chart_days(timed), self.membership.now)
         outcomes = trends.outcomes(days)
         releases = trends.releases_by_day(deployments, days)
         urls = daily_runs_urls((day.day for day in days), schedule.pk)

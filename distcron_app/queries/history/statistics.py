@@ -8,12 +8,11 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
 
-from django.db.models import Case, Count, Max, Q, Sum, Value, When
+from django.db.models import Case, Count, Q, Sum, Value, When
 
 from distcron_app.database.instants import (
     DatabaseNow,
     PeriodNumber,
-    SecondsBetween,
     UtcDay,
     database_now,
 )
@@ -30,16 +29,10 @@ _MAX_RANKED_SCHEDULES = 2000
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class DayCounts:
-    """A schedule's outcomes on one UTC day, including pruned runs.
-
-    ``timed`` is the number of runs that have a duration; ``total_seconds`` is their sum.
-    """
+    """A schedule's outcomes on one UTC day, including pruned runs."""
 
     day: date
     states: dict[str, int]
-    timed: int = 0
-    total_seconds: float = 0.0
-    longest_seconds: float = 0.0
 
     @property
     def count(self) -> int:
@@ -106,38 +99,28 @@ def count_consecutive_failures(runs: Iterable[BriefRun]) -> int:
     return sum(1 for _state in itertools.takewhile(Run.BROKEN_STATES.__contains__, outcomes))
 
 
-def daily_counts(
-    schedule_id: int, days: int = 30, now: datetime | None = None, *, include_durations: bool = True
-) -> list[DayCounts]:
+def daily_counts(schedule_id: int, days: int = 30, now: datetime | None = None) -> list[DayCounts]:
     """Return the counts for each of the last ``days`` UTC days, oldest first.
 
-    Without durations an index covers the query, which is several times faster. Existing and pruned
-    runs are read in one statement, so concurrent pruning never changes a total.
+    An index covers the query. Existing and pruned runs are read in one statement, so concurrent
+    pruning never changes a total.
     """
     today = (now or database_now()).astimezone(UTC).date()
     dates = [today - timedelta(days=ago) for ago in reversed(range(days))]
-    zeros = (0,) * len(_ENDED_STATES) + (0, 0.0, 0.0)
-    rows: dict[date, list[tuple[Any, ...]]] = {day: [zeros] for day in dates}
-    for day, *numbers in _live_and_pruned(schedule_id, dates[0], include_durations):
-        if day in rows:
-            rows[day].append(tuple(numbers))
-    return [_day_counts(day, day_rows) for day, day_rows in rows.items()]
+    counts = {day: dict.fromkeys(_ENDED_STATES, 0) for day in dates}
+    for day, *numbers in _live_and_pruned(schedule_id, dates[0]):
+        if day in counts:
+            for state, number in zip(_ENDED_STATES, numbers, strict=True):
+                counts[day][state] += number
+    return [DayCounts(day=day, states=states) for day, states in counts.items()]
 
 
 _ENDED_STATES = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
-_DAY_COLUMNS = ("day", *_ENDED_STATES, "timed", "total_seconds", "longest_seconds")
+_DAY_COLUMNS = ("day", *_ENDED_STATES)
 
 
-def _live_and_pruned(schedule_id: int, first: date, include_durations: bool) -> Iterable[Any]:
+def _live_and_pruned(schedule_id: int, first: date) -> Iterable[Any]:
     start = datetime.combine(first, time(), UTC)
-    seconds = SecondsBetween("started_at", "finished_at")
-    durations: dict[str, Any] = {
-        "timed": Count("started_at"),
-        "total_seconds": Sum(seconds),
-        "longest_seconds": Max(seconds),
-    }
-    if not include_durations:
-        durations = dict.fromkeys(durations, Value(0))
     live = (
         Run.objects.filter(schedule=schedule_id, state__in=_ENDED_STATES, finished_at__gte=start)  # type: ignore[misc]
         .order_by()
@@ -145,26 +128,13 @@ def _live_and_pruned(schedule_id: int, first: date, include_durations: bool) -> 
         .values("day")
         .annotate(
             # Count finished_at rather than the id, because it is in the index.
-            **{state: Count("finished_at", filter=Q(state=state)) for state in _ENDED_STATES},
-            **durations,
+            **{state: Count("finished_at", filter=Q(state=state)) for state in _ENDED_STATES}
         )
     )
     pruned = RunDay.objects.filter(schedule=schedule_id, day__gte=first).order_by()
     both = live.values_list(*_DAY_COLUMNS).union(pruned.values_list(*_DAY_COLUMNS), all=True)
     # Clear the ordering. Django would apply Meta.ordering, whose column is not in the union.
     return both.order_by()
-
-
-def _day_counts(day: date, rows: Sequence[tuple[Any, ...]]) -> DayCounts:
-    columns = [[number or 0 for number in column] for column in zip(*rows, strict=True)]
-    *states, timed, total_seconds, longest_seconds = columns
-    return DayCounts(
-        day=day,
-        states={state: sum(counts) for state, counts in zip(_ENDED_STATES, states, strict=True)},
-        timed=sum(timed),
-        total_seconds=sum(total_seconds),
-        longest_seconds=max(longest_seconds),
-    )
 
 
 def p95_duration(runs: Iterable[Run]) -> timedelta | None:

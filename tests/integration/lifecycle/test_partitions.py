@@ -208,8 +208,15 @@ class TestDropping:
                 occurrence(schedule, days=days, state="failed" if hours % 7 == 0 else "succeeded")
             occurrence(schedule, days=1)
         before = [daily_counts(each.pk, 30) for each in schedules]
+        old = Run.objects.filter(finished_at__lt=database_now() - timedelta(days=3))
+        seconds = [(run.finished_at - run.started_at).total_seconds() for run in old]
         dropped = partition_pruning.drop_partitions()
         assert Run.objects.count() == 3
+        assert RunDay.objects.aggregate(
+            count=models.Sum("timed"),
+            total=models.Sum("total_seconds"),
+            longest=models.Max("longest_seconds"),
+        ) == pytest.approx({"count": 180, "total": sum(seconds), "longest": max(seconds)})
         assert {each.end - each.start for each in dropped} == {timedelta(days=1)}
         assert dropped[-1].end <= database_now() - timedelta(days=3)
         assert [daily_counts(each.pk, 30) for each in schedules] == before

@@ -48,14 +48,14 @@ class TestDays:
             (database_now() - timedelta(days=32)).date()
         ]
         assert day.states == {"succeeded": 3, "skipped": 1, "cancelled": 0, "failed": 1, "lost": 0}
-        assert (day.count, day.timed, day.total_seconds) == (5, 4, 6.0)
-        assert (day.longest_seconds, day.total_seconds / day.timed) == (1.5, 1.5)
+        pruned = RunDay.objects.get(schedule=schedule, day=day.day)
+        assert (pruned.timed, pruned.total_seconds, pruned.longest_seconds) == (3, 4.5, 1.5)
 
     def test_each_day_is_there_and_today_is_the_last(self) -> None:
         days = daily_counts(make_schedule().pk, days=3)
         today = database_now().date()
         assert [each.day for each in days] == [today - timedelta(days=ago) for ago in (2, 1, 0)]
-        assert [(each.count, each.timed) for each in days] == [(0, 0)] * 3
+        assert [each.count for each in days] == [0, 0, 0]
 
     def test_a_day_is_one_of_utc(self) -> None:
         schedule = make_schedule(keep_days=1)

@@ -202,7 +202,7 @@ def _describe(
         return Preview(errors=[("", str(error))])
     others = _simultaneous_counts(schedule, times)
     rows = [_row(schedule, at, second_zone, others.get(at, 0), layout) for at in times]
-    held = _hold_for_maintenance(schedule, times, rows)
+    held = _hold_for_maintenance(times, rows)
     return Preview(
         words=schedule.in_words(),
         rule=schedule.cron if _is_rewritten(data, schedule) else "",
@@ -219,9 +219,7 @@ def _describe(
     )
 
 
-def _hold_for_maintenance(
-    schedule: Schedule, times: list[datetime], rows: list[PreviewRow]
-) -> list[Note]:
+def _hold_for_maintenance(times: list[datetime], rows: list[PreviewRow]) -> list[Note]:
     """Mark the rows whose time falls in maintenance mode, and return a note if there are any."""
     mode = Maintenance.objects.on().first() if times else None
     if mode is None or not mode.holds(times[0]):

@@ -193,13 +193,6 @@ class Excluding(Timetable):
         """Count the occurrences in (start, end] by enumerating them."""
         return sum(1 for _instant in self.between(start, end))
 
-    def left_out(self, start: datetime, end: datetime) -> Iterator[tuple[datetime, str]]:
-        """Yield (time, reason) for each skipped occurrence in (start, end]."""
-        for at in self.timetable.between(start, end):
-            reason = self.exclusions.excluded(at)
-            if reason and self._target(self.exclusions.day_of(at)) is None:
-                yield at, reason
-
     def _days(self, day: date, sign: int) -> Iterator[date]:
         """Yield the days with occurrences after ``day`` if ``sign`` is 1, or before it if -1."""
         return (found for found in self._candidates(day, sign) if self._occurrences_on(found))

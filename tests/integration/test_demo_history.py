@@ -42,7 +42,8 @@ def check_charts_are_full_and_add_up(now: datetime) -> None:
     for state in STATES:
         assert getattr(days, state) == rows[state] + pruned[f"{state}_sum"] > 0
     assert all(day.ran for day in totals.per_day(now, DAYS - 1)[:-1])
-    assert all(hour.ran for hour in totals.per_hour(now, 13 * 24)[:-1])
+    hours = RunTotal.objects.filter(period=RunTotal.Period.HOUR, succeeded__gt=0)
+    assert hours.values("start").distinct().count() >= 13 * 24
     minutes = totals.per_minute(now, 47 * 60)[:-3]
     assert all(10 < minute.ran < 40 and minute.lag_p99_ms for minute in minutes)
 

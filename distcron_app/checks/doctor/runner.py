@@ -43,7 +43,6 @@ def diagnose(
     latency_seconds: float | None = None,
     supervisor_conf: str = "",
     progress: Progress | None = None,
-    clock: Clock | None = None,
     deploy: bool = False,
 ) -> list[Finding]:
     """Return all findings. An unreachable database or Redis is a finding, not an exception.
@@ -56,7 +55,7 @@ def diagnose(
         # All other checks need valid settings.
         return run_system_checks() + security
     config = get_config()
-    clock = clock or Clock()
+    clock = Clock()
     info, database = check_database(clock=clock)
     offset = _database_offset(clock) if info is not None else None
     redis = check_redis(

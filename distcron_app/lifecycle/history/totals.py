@@ -109,11 +109,6 @@ def per_minute(now: datetime, minutes: int = 60) -> list[Totals]:
     return _read(Period.MINUTE, now, minutes)
 
 
-def per_hour(now: datetime, hours: int = 24) -> list[Totals]:
-    """Like ``per_minute``, for UTC hours. They are kept for 14 days."""
-    return _read(Period.HOUR, now, hours)
-
-
 def per_day(now: datetime, days: int = 371) -> list[Totals]:
     """Like ``per_minute``, for UTC days. They are kept forever."""
     return _read(Period.DAY, now, days)

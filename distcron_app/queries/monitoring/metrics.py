@@ -212,7 +212,7 @@ def gauge_families(members: Membership, max_schedules: int) -> list[Family]:
     return [
         *_nodes(members),
         *_schedules(members.now),
-        *_per_schedule(members.now, max_schedules),
+        *_per_schedule(max_schedules),
     ]
 
 
@@ -337,7 +337,7 @@ def _schedules(now: datetime) -> Iterator[Family]:
     )
 
 
-def _per_schedule(now: datetime, limit: int) -> Iterator[Family]:
+def _per_schedule(limit: int) -> Iterator[Family]:
     """Yield per-schedule gauges. Schedules beyond ``limit`` share a series with the worst value."""
     succeeded = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
     active = Schedule.objects.here().of(SCHEDULES).filter(state=Schedule.State.ACTIVE)

@@ -61,9 +61,9 @@ def test_hours_and_days_have_the_same_runs_by_utc() -> None:
     yesterday, today = totals.per_day(NOON, days=2)
     assert (yesterday.day, yesterday.cancelled, yesterday.ran) == (date(2026, 11, 29), 1, 1)
     assert (today.day, today.lost, today.failed, today.ran) == (date(2026, 11, 30), 1, 1, 2)
-    hours = totals.per_hour(NOON, hours=14)
-    assert (hours[0].cancelled, hours[-1].ran) == (1, 2)
-    assert totals.sum_totals(hours).ran == 3
+    hours = RunTotal.objects.filter(period=RunTotal.Period.HOUR).order_by("start")
+    found = [(each.start.hour, each.cancelled, each.failed + each.lost) for each in hours]
+    assert found == [(23, 1, 0), (12, 0, 2)]
 
 
 def test_start_delay_combines_the_buckets_of_all_nodes() -> None:

@@ -116,7 +116,7 @@ class TestNodeRows:
         row = stopped()
         count_a_run(row.pk)
         count_a_run(row.pk, continued=True)
-        for read in (totals.per_minute, totals.per_hour, totals.per_day):
+        for read in (totals.per_minute, totals.per_day):
             assert totals.sum_totals(read(database_now())).succeeded == 2
 
 

@@ -152,27 +152,6 @@ class TestExcluding:
         )
         assert near.next_after(utc("2026-01-01")) == utc("2029-01-01T10:00")
 
-    @pytest.mark.parametrize(
-        ("action", "expected"),
-        [
-            (
-                "skip",
-                [
-                    ("2026-11-28T14:00", "2026-11-28 is excluded: every Saturday"),
-                    ("2026-11-29T14:00", "2026-11-29 is excluded: every Sunday"),
-                ],
-            ),
-            ("next", []),
-            ("previous", []),
-        ],
-    )
-    def test_excluded_occurrences_have_a_reason(
-        self, action: str, expected: list[tuple[str, str]]
-    ) -> None:
-        rule = Excluding(timetable=self.DAILY, exclusions=WEEKEND, action=action)
-        found = rule.left_out(utc("2026-11-27"), utc("2026-12-01"))
-        assert [(f"{at:%Y-%m-%dT%H:%M}", reason) for at, reason in found] == expected
-
     def test_naive_datetime_is_refused(self) -> None:
         naive = datetime(2026, 1, 1)  # noqa: DTZ001
         with pytest.raises(ValueError, match="has no time zone"):

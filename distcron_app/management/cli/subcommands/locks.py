@@ -193,7 +193,7 @@ def _find_lock(options: dict[str, Any]) -> HeldLock:
     """Find a lock that is held or belongs to an active run. Raise Exit unless one matches."""
     name, level = options["name"], options["level"] or ""
     held = held_locks(database_now(), level=level)
-    locks = matching_locks(held, name, level) or _expected_locks(name, held)
+    locks = matching_locks(held, name, level) or _expected_locks(name)
     if len(locks) == 1:
         return locks[0]
     if locks:
@@ -203,7 +203,7 @@ def _find_lock(options: dict[str, Any]) -> HeldLock:
     raise Exit(NOT_FOUND, _not_held_text(name, held))
 
 
-def _expected_locks(name: str, held: LockReport) -> list[HeldLock]:
+def _expected_locks(name: str) -> list[HeldLock]:
     """Return a lock that no backend lists by name, such as that of an active run or another host.
 
     ``name`` is a schedule key, a full lock name, or the name passed to ``lock()``.

@@ -37,8 +37,7 @@ DISTCRON: dict[str, Any] = {  # type: ignore[no-redef]
     "NODE_LEASE_SECONDS": 4.0,
     "HEARTBEAT_SECONDS": 1.0,
     "DRAIN_SECONDS": 3.0,
-    "PROCESSES": 1,
-    "THREADS": 6,
+    "PROCESSES": 6,
 }
 
 TASKS = {

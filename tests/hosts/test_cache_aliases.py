@@ -33,7 +33,7 @@ def test_default_cache_holds_the_locks(host, redis, key, backend):
         DISTCRON["REDIS_ALIAS"] = "default"
     """)
     host.create_schedules(**{key: "shop.use_cache"})
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
 
     (run,) = host.wait_for_runs(key)
 

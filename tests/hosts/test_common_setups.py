@@ -93,7 +93,7 @@ def run_workflow(make_host, redis):
         token = create_admin(host)
         base = serve(host, server, env={"SCRIPT_NAME": script_name})
         site = Site(host, Browser(base + script_name + prefix), token)
-        node = host.start_node("--processes=1")
+        node = host.start_node("--processes=8")
         site.browser.log_in()
         schedule_and_run(site)
         read_history(site)

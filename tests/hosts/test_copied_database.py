@@ -12,7 +12,7 @@ SETTINGS = """
 import os
 DEBUG = "DEBUG" in os.environ
 TASKS = {"default": {"BACKEND": "distcron_app.task_backend.Backend"}}
-DISTCRON |= {"PROCESSES": 1, "ENVIRONMENT": os.environ.get("NAME", "production")}
+DISTCRON |= {"PROCESSES": 8, "ENVIRONMENT": os.environ.get("NAME", "production")}
 """
 JOBS = """
 from distcron_app import every, job

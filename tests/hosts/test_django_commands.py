@@ -96,7 +96,7 @@ def used_host(make_host, **options):
     host.shell(SCHEDULES)
     host.append("shop/jobs.py", LATER_JOB)
     host.manage("migrate")
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     for key in ("tick", "once", "deleted", "failing"):
         host.wait_for_runs(key)
     assert node.stop() == 0
@@ -114,7 +114,7 @@ def executions(host):
 
 
 def run_some_ticks(host):
-    count, node = len(host.runs("tick")), host.start_node("--processes=1")
+    count, node = len(host.runs("tick")), host.start_node("--processes=8")
     host.wait_for_runs("tick", count + 3)
     assert node.stop() == 0
 

@@ -146,7 +146,7 @@ def test_a_bad_deploy_fails_runs_until_it_is_fixed(host):
         lambda: any("could not load" in mail.read_text() for mail in host.path.glob("mail/*"))
     )
     assert run_again()["state"] == "succeeded"
-    assert not workers(node) and not host.query("SELECT * FROM distcron_isolatedschedule")
+    assert not workers(node)
 
 
 def test_a_retry_bridges_a_bad_deploy(host):

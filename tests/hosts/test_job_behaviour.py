@@ -96,7 +96,7 @@ def host(request, make_module_host):
     host.append("mysite/urls.py", EARLY_QUERY)
     host.create_schedules(**SCHEDULES, lost={"job": "shop.blocked", "kind": "manual"})
     host.method = request.param
-    host.node = host.start_node("--processes=1", "--drain-seconds=0")
+    host.node = host.start_node("--processes=8", "--drain-seconds=0")
     host.finished = {run["key"]: run for run in host.wait_for_runs(count=len(SCHEDULES))}
     daemons = host.finished["daemons"]["result"] + host.finished["hidden_daemons"]["result"]
     host.manage("schedulerctl", "run", "lost")
@@ -133,10 +133,9 @@ def test_daemons_of_successful_runs_outlive_the_node(host):
     assert len(host.survivors) == 4
 
 
-def test_an_undetected_signal_handler_works_from_the_second_attempt(host):
+def test_a_signal_handler_works_in_the_first_attempt(host):
     run = host.finished["hidden_signal"]
-    assert (run["state"], run["attempt"]) == ("succeeded", 2)
-    assert {"reason": "main_thread"} in host.query("SELECT reason FROM distcron_isolatedschedule")
+    assert (run["state"], run["attempt"]) == ("succeeded", 1)
 
 
 def test_each_failure_is_one_error_record_and_one_sentry_event(host):
@@ -144,7 +143,6 @@ def test_each_failure_is_one_error_record_and_one_sentry_event(host):
         ["failing", "KeyError"],
         ["failing", "KeyError"],
         ["failing-own", "KeyError"],
-        ["hidden_signal", "ValueError"],
         ["lost", None],
         ["segfault", "JobError"],
         ["timeout", "RunTimedOut"],

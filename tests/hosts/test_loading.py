@@ -14,7 +14,7 @@ JOBS = JOBS.replace('"runscheduler" in sys.argv', '"DISTCRON_SPAWNED_WORKER" in 
 SETTINGS = """
     mailer = "django.core.mail.backends.filebased.EmailBackend"
     MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))
-    DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1, PROCESSES=1)
+    DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1, PROCESSES=8)
     DISTCRON.update(NODE_LEASE_SECONDS=6, HEARTBEAT_SECONDS=1.5, WORKER_START_METHOD={method!r})
 """
 # The start method, and the fields of a schedule that needs a new worker.

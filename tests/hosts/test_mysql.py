@@ -47,7 +47,7 @@ def test_jobs_pages_commands_and_doctor_work(server, make_host):
         often={"job": "shop.server", "kind": "interval", "interval_seconds": 1, "max_runs": 1},
         manual={"job": "shop.server", "concurrency_key": "Shop"},
     )
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     for key in ("often", "manual"):
         (run,) = host.wait_for(lambda key=key: [r for r in host.runs(key) if r["result"]])
         version, sql_mode = run["result"]

@@ -51,7 +51,7 @@ def host(make_module_host):
 
 
 def test_job_sends_tasks_to_huey_and_procrastinate(host):
-    host.start_node("--processes=1")
+    host.start_node("--processes=8")
     (run,) = host.wait_for_runs()
     assert (run["state"], run["result"]) == ("succeeded", [])
 

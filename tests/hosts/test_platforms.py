@@ -44,7 +44,7 @@ def test_macos_runs_jobs_and_serves_pages(make_host, quorum):
         "stuck": {"job": "shop.stuck", "run_timeout_seconds": 3, "kill_grace_seconds": 1},
     }
     host.create_schedules(**schedules)
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
 
     runs = {run["key"]: run for run in host.wait_for_runs(count=len(schedules))}
 

@@ -115,7 +115,7 @@ def test_every_statement_may_be_prepared(host):
         critical={"job": "shop.timeout", "lock_level": "critical"},
         atomic={"job": "shop.timeout", "delivery": "transactional"},
     )
-    host.manage("runscheduler", "--once", "--processes=1")
+    host.manage("runscheduler", "--once", "--processes=8")
     assert [host.runs(key)[0]["state"] for key in ("critical", "atomic")] == ["succeeded"] * 2
 
 
@@ -142,7 +142,7 @@ def test_a_lagging_replica_affects_neither_runs_nor_pages(primary, host):
             DATABASE_ROUTERS = [Router()]
         """)
         host.create_schedules(long="shop.until_released")
-        node = host.start_node("--processes=1")
+        node = host.start_node("--processes=8")
 
         def has_been_checked():
             (run,) = host.runs("long")
@@ -201,7 +201,7 @@ def test_partitions_with_server_side_binding_survive_a_restore(primary, host):
     run_tool("pg_restore", "--single-transaction", f"--dbname={host.database}", dump)
     host.add_settings(f'DATABASES["default"]["NAME"] = "{urlsplit(host.database).path[1:]}"')
 
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     host.wait_for_runs("queued")
     assert node.stop() == 0
     host.manage("schedulerctl", "partitions", "disable", "--yes")

@@ -166,7 +166,7 @@ def test_a_node_and_its_job_each_use_their_database(make_host):
         print(ApiToken.objects.count())
     """
     assert shell(host, code).split() == ["200", "0"]
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     assert (host.wait_for_runs()[0]["state"], count_written_rows(host), node.stop()) == (
         "succeeded",
         1,
@@ -219,7 +219,7 @@ def test_the_guide_moves_an_installation(request, make_host, database, separate)
     if database == "postgresql":
         host.manage("schedulerctl", "partitions", "enable", "--yes")
     host.create_schedules(close="shop.write", broken="shop.fail", gone="shop.idle")
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     host.wait_for_runs(count=3)
     assert node.stop() == 0
     shell(host, "schedules.delete('gone', reason='test')")
@@ -239,7 +239,7 @@ def test_the_guide_moves_an_installation(request, make_host, database, separate)
     )
     code = f"print(status({token!r})); User.objects.get().delete(); print(ApiToken.objects.count())"
     assert shell(host, code).split() == ["200", "0"]
-    host.start_node("--processes=1")
+    host.start_node("--processes=8")
     host.manage("schedulerctl", "run", "close", "--wait")
     old, new = host.runs("close")
     assert new["fencing_token"] > old["fencing_token"]
@@ -287,7 +287,7 @@ def test_the_guide_dumps_and_loads_both_databases(request, make_host, old, new):
     assert contents() == before
     code = f"print(tokens.authenticate_token({token!r}).user, status({token!r}))"
     assert shell(host, code).split() == ["siti", "200"]
-    host.start_node("--processes=1")
+    host.start_node("--processes=8")
     assert host.wait_for_runs("close")[0]["state"] == "succeeded"
 
 
@@ -331,13 +331,13 @@ def test_the_guide_restores_a_backup_and_no_token_changes_hands(make_host, resto
         "200" if restored == ALIASES else "401",
         "401" if "default" in restored else "200",
     ]
-    host.start_node("--processes=1")
+    host.start_node("--processes=8")
     host.manage("schedulerctl", "run", "close", "--wait")
 
 
 def test_on_sqlite_a_long_transaction_holds_up_no_other_run(make_host):
     host = make_host(separate="sqlite", jobs=JOBS)
-    nodes = [host.start_node("--processes=1") for _each in range(2)]
+    nodes = [host.start_node("--processes=8") for _each in range(2)]
     host.create_schedules(long="shop.hold")
     host.wait_for((host.path / "holding").exists, "the transaction")
     host.create_schedules(tick={"job": "shop.idle", "kind": "interval", "interval_seconds": 1})
@@ -359,7 +359,7 @@ def test_lock_levels_and_alerts_do_not_need_the_default_database(make_host):
             DISTCRON.update(NOTIFY=["ops"], NOTIFY_CHANNELS={{"ops": {{"webhook": {hook.url!r}}}}})
             DISTCRON.update(NOTIFY_GATHER_SECONDS=0, LOCK_LEVELS={{"money": ["file", "database"]}})
         """)
-        node = host.start_node("--processes=1")
+        node = host.start_node("--processes=8")
         levels = {
             level: {"job": "shop.locked", "lock_level": level, "arguments": {"level": level}}
             for level in ("standard", "quorum", "critical", "money")
@@ -387,7 +387,7 @@ def test_guarantees_are_refused_rather_than_weakened(make_host):
         stored={"job": "shop.write", "delivery": "transactional"},
     )
     host.query("UPDATE distcron_schedule SET lock_level = 'critical' WHERE key = 'critical'")
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     (run,) = host.wait_for_runs("stored")
     assert (run["state"], node.stop(), count_written_rows(host)) == ("failed", 0, 0)
     assert "together with its outcome in 'scheduler'" in str(run)

@@ -109,7 +109,7 @@ def start(make, broker, backend, settings="", files=None, **options):
     settings = f"""
 CELERY_BROKER_URL = {broker!r}
 CELERY_RESULT_BACKEND = {backend!r}
-DISTCRON |= {{"CELERY_TASKS": ["shop.*"], "PROCESSES": 1}}
+DISTCRON |= {{"CELERY_TASKS": ["shop.*"], "PROCESSES": 8}}
 {settings}"""
     return make(LIBRARIES, settings=settings, files=FILES | (files or {}), **options)
 

@@ -327,7 +327,7 @@ def test_imported_tenant_commands_run_in_their_schemas(make_host):
     rows = host.query("SELECT key FROM distcron_schedule WHERE key <> 'payroll' ORDER BY id")
     for row in rows:
         host.manage("schedulerctl", "run", row["key"])
-    host.start_node("--processes=1")
+    host.start_node("--processes=8")
 
     runs = [host.wait_for_runs(row["key"])[0] for row in rows]
     assert [run["state"] for run in runs] == ["succeeded"] * 5, runs

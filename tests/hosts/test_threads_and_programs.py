@@ -77,7 +77,7 @@ def host(make_module_host, postgresql, mysql, redis):
         import pymysql
         pymysql.install_as_MySQLdb()
         DATABASES |= {aliases}
-        DISTCRON |= {{"PROCESSES": 1, "CELERY_QUEUES": ["prefork", "threads", "gevent"]}}
+        DISTCRON |= {{"PROCESSES": 8, "CELERY_QUEUES": ["prefork", "threads", "gevent"]}}
         CELERY_BROKER_URL = "{redis.url}"
     """
     host = make_module_host(

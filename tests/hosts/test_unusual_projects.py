@@ -144,7 +144,7 @@ def test_every_page_and_subcommand_works(make_host, name):
     project = {"settings": ""} | PROJECTS[name]
     host = make_project(make_host, redis=True, **project)
     host.create_schedules(first="shop.invoice_close")
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
     assert host.wait_for_runs("first")[0]["state"] == "succeeded"
     assert node.stop() == 0
     assert "Traceback" not in node.output, node.output

@@ -90,7 +90,7 @@ def host(make_module_host, quorum, redis):
 def test_every_lock_level_works_on_a_node_and_in_celery(host):
     options = ("-Q", "reports", "-c", "1", "--without-mingle", "--without-gossip")
     worker = host.spawn("celery", "-A", "mysite", "worker", *options)
-    node = host.start_node("--processes=1")
+    node = host.start_node("--processes=8")
 
     runs = host.wait_for_runs(count=2 * len(LEVELS))
 

@@ -158,7 +158,7 @@ REPORT = """
 def test_new_processes_load_the_project_as_the_command_did(make_site, program, options):
     host = make_site(env=VARIABLES)
     host.add_settings(SETTINGS)
-    host.add_settings('DISTCRON.update(WORKER_START_METHOD="spawn", PROCESSES=1)')
+    host.add_settings('DISTCRON.update(WORKER_START_METHOD="spawn", PROCESSES=8)')
     host.append("shop/jobs.py", REPORT)
     host.create_schedules(report="shop.report")
     entry = """

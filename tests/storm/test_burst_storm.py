@@ -20,7 +20,7 @@ from tests.storm.fleet import ENVIRONMENT, LEASE_SECONDS, SEED, children, send
 
 ROUNDS = int(os.environ.get("DISTCRON_STORM_ROUNDS", 3))
 TASKS, SCHEDULES = 1200, 300
-THREADS, SLOTS = 8, 16
+SLOTS = 16
 SETTINGS = f"""
     DISTCRON.update(NODE_LEASE_SECONDS={LEASE_SECONDS}, HEARTBEAT_SECONDS=1.5)
     DISTCRON.update(LOCK_TTL_SECONDS={LEASE_SECONDS}, LOCK_DIRECTORY=str(BASE_DIR / "locks"))
@@ -121,8 +121,7 @@ LIMITS = {
     deploy: (0, 0),
     restart_database: (0, 0),
     freeze: (0, 0),
-    # A thread can be between its report and the job's first line.
-    segfault: (THREADS, THREADS - 1),
+    segfault: (1, 0),
     kill_workers: (2 * SLOTS, SLOTS),
     kill_node: (2 * SLOTS, 2 * SLOTS),
 }

@@ -30,8 +30,7 @@ _FAST: dict[str, Any] = {
     "NODE_LEASE_SECONDS": 3.0,
     "HEARTBEAT_SECONDS": 0.75,
     "LOCK_TTL_SECONDS": 3.0,
-    "PROCESSES": 1,
-    "THREADS": 4,
+    "PROCESSES": 4,
     "QUORUM_ALIASES": list(_QUORUM),
     "SYNC_ON_MIGRATE": False,
 }

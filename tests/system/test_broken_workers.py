@@ -24,7 +24,7 @@ def wait_until_blocking(cluster, key):
         ("leak", {"run_timeout_seconds": 600}),
         ("loop_leak", {}),
     ],
-    ids=["thread", "pipes", "dedicated", "loop"],
+    ids=["files", "pipes", "timeout", "loop"],
 )
 def test_worker_without_descriptors_is_recycled(cluster, job, options):
     node = cluster.start_node(LOOP_JOBS="1")
@@ -40,8 +40,8 @@ def test_worker_without_descriptors_is_recycled(cluster, job, options):
     assert cluster.runs(state="failed") == []
 
 
-def test_victim_of_a_running_leak_names_the_culprit(cluster):
-    node = cluster.start_node()
+def test_in_a_thread_the_victim_of_a_leak_names_its_neighbours(cluster):
+    node = cluster.start_node("--processes=1", "--threads=4")
     cluster.add("leaky", "leak", **HOURLY, arguments={"gate": str(cluster.gate())})
     cluster.wait_for_run("leaky", state="running")
     cluster.add("victim", "open_files", every=1)
@@ -50,7 +50,7 @@ def test_victim_of_a_running_leak_names_the_culprit(cluster):
 
     (failed,) = cluster.runs(state="failed")
     assert "leaky" in failed["error"]
-    assert node.wait_for_event("worker_broken")["schedules"] == ["leaky"]
+    assert node.wait_for_event("worker_broken")["schedules"] == ["leaky", "victim"]
 
 
 def test_blocked_loop_loses_its_unstarted_runs_and_alerts_name_the_culprit(make_cluster, stack):
@@ -59,7 +59,7 @@ def test_blocked_loop_loses_its_unstarted_runs_and_alerts_name_the_culprit(make_
     cluster = make_cluster(
         config={"MISFIRE_GRACE_SECONDS": 2, "NOTIFY_GATHER_SECONDS": 0, **alerts}
     )
-    node = cluster.start_node(LOOP_JOBS="1")
+    node = cluster.start_node("--processes=1", LOOP_JOBS="1")
     gate = {"gate": str(cluster.gate())}
     cluster.add("stuck", "loop_hold", every=1, arguments=gate)
     wait_until_blocking(cluster, "stuck")
@@ -100,7 +100,7 @@ def test_loop_that_is_blocked_with_the_gil_gets_no_new_runs(cluster):
 
 
 def test_job_that_blocks_every_loop_is_kept_away_from_the_next(cluster):
-    node = cluster.start_node(LOOP_JOBS="1")
+    node = cluster.start_node("--processes=1", "--threads=4", LOOP_JOBS="1")
     gate = {"gate": str(cluster.gate())}
     cluster.add("culprit", "loop_block", every=1, overlap="allow", arguments=gate)
     wait(lambda: len(node.events("worker_broken")) == 2, "two blocked loops")

@@ -231,7 +231,7 @@ def test_jobs_follow_a_failover_that_the_node_cannot_see(
     host.manage("migrate")
     host.manage("migrate", "--database=scheduler")
     host.spawn(host.python, *WORKER.split(), "--concurrency=1")
-    host.start_node("--processes=1")
+    host.start_node("--processes=8")
     host.create_schedules(before="shop.write", early={"job": "shop.write", "queue": "celery"})
     host.wait_for_runs(count=2)
 

@@ -141,7 +141,7 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     make_cluster: MakeCluster,
 ) -> None:
     """Shown on every node; afterwards the newest occurrence runs."""
-    cluster = make_cluster(quorum=3, config={"THREADS": 8, "MISFIRE_GRACE_SECONDS": 3})
+    cluster = make_cluster(quorum=3, config={"PROCESSES": 8, "MISFIRE_GRACE_SECONDS": 3})
     nodes = cluster.start_nodes(2)
     add_every_second_schedules(cluster, "quorum")
     add_every_second_schedules(cluster, "standard")

@@ -16,7 +16,8 @@ pytestmark = pytest.mark.usefixtures("default_lease")
 ONCE = {"every": 3600, "max_recoveries": 0, "kill_grace_seconds": 1}
 # The node's flags and settings, and the schedule's options.
 MODES = {
-    "thread": ([], {}, {}),
+    "thread": ([], {"PROCESSES": 1, "THREADS": 4}, {}),
+    "default": ([], {}, {}),
     "own": ([], {}, {"isolation": "own"}),
     "spawn": ([], {"WORKER_START_METHOD": "spawn"}, {}),
     "fresh": (["--fresh"], {}, {}),

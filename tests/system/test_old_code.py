@@ -38,7 +38,7 @@ def test_a_forgotten_restart_is_reported_until_the_change_is_reverted(tmp_path):
         settings.write(SETTINGS)
     (tmp_path / "shop/jobs.py").write_text(JOBS)
     python("manage.py", "migrate")
-    command = [sys.executable, "manage.py", "runscheduler", "--processes=1"]
+    command = [sys.executable, "manage.py", "runscheduler", "--processes=8"]
     with subprocess.Popen(command, **options) as node:
         try:
             assert warnings("--wait") == []

@@ -212,7 +212,7 @@ def test_time_limit_drains_and_the_interrupted_run_is_alerted(make_cluster, defa
 
 
 def test_time_limit_names_the_work_that_is_left_even_when_quiet(make_cluster, default_lease):
-    cluster = make_cluster(config=TRIGGER | {"THREADS": 1})
+    cluster = make_cluster(config=TRIGGER | {"PROCESSES": 1})
     for key in ("a", "b"):
         cluster.add(key, "nap", every=HOUR, first=ago(5), arguments={"seconds": 3})
     text = trigger(cluster, "--log", "text", "-v", "0", "--time-limit", "1").text

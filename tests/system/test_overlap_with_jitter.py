@@ -45,7 +45,7 @@ def wait_for_states(cluster: Cluster, expected: dict[str, list[str]]) -> None:
 def test_each_overlap_policy_has_the_same_outcomes_with_and_without_jitter(
     cluster: Cluster, nodes: int
 ) -> None:
-    cluster.start_nodes(nodes, "--threads", "16")
+    cluster.start_nodes(nodes, "--processes", "16")
     first, expected = next_second(1), {}
     for policy, jitter in itertools.product(POLICIES, (0, PERIOD_SECONDS)):
         key = f"{policy}-{jitter}"

@@ -48,7 +48,7 @@ def signal_all(cluster, node, order):
 
 @pytest.mark.parametrize(("order", "method"), [("node first", "spawn"), ("node last", "fork")])
 def test_every_kind_of_worker_finishes_its_job(make_cluster, order, method):
-    config = {"THREADS": 8, "MANAGEMENT_COMMANDS": ["hold"], "WORKER_START_METHOD": method}
+    config = {"PROCESSES": 8, "MANAGEMENT_COMMANDS": ["hold"], "WORKER_START_METHOD": method}
     cluster = make_cluster(config=config)
     node = cluster.start_node(LOOP_JOBS="1")
     gate = str(cluster.gate())

@@ -38,7 +38,7 @@ class Project:
                     "manage.py",
                     "runscheduler",
                     "--reload",
-                    "--processes=1",
+                    "--processes=8",
                     "--log=json",
                 ],
                 stdout=log,

@@ -147,7 +147,7 @@ def test_repeated_kills_duplicate_no_runs_and_account_for_every_occurrence(
     make_cluster: MakeCluster,
 ) -> None:
     """Three nodes, each restarted immediately under its old name."""
-    cluster = make_cluster(config={"THREADS": 8})
+    cluster = make_cluster(config={"PROCESSES": 8})
     storm = Storm(cluster)
     add_load(cluster)
     cluster.wait_for_run(state="succeeded")

@@ -11,21 +11,19 @@ from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.job_processes import reported_pids, wait_until_gone
 
 
-def test_a_crashing_job_harms_its_neighbours_only_once(cluster):
+def test_a_crashing_job_harms_no_other_run(cluster):
     cluster.start_node()
     release, crash = cluster.gate("release"), cluster.gate("crash")
     for key in ("first", "second"):
         cluster.add(key, "hold", every=1, arguments={"gate": str(release)})
-    culprit = cluster.add("culprit", "crash", every=1, arguments={"gate": str(crash)})
+    cluster.add("culprit", "crash", every=1, arguments={"gate": str(crash)})
     wait_for(lambda: len(cluster.marks()) == 2, PATIENCE_SECONDS, "the neighbours to start")
     crash.touch()
     cluster.wait_for_run("culprit", 4, state="failed")
     release.touch()
     for key in ("first", "second"):
         cluster.wait_for_run(key, state="succeeded")
-        assert len(cluster.runs(key, state="failed")) == 1
-    isolated = cluster.database.rows("SELECT schedule_id, reason FROM distcron_isolatedschedule")
-    assert isolated == [{"schedule_id": culprit, "reason": "crashed"}]
+        assert not cluster.runs(key, state="failed")
 
 
 @pytest.mark.parametrize("victim", ["worker", "node", "process-group", "drain"])

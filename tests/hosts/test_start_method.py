@@ -1,7 +1,10 @@
 """Projects with common libraries fork. In the others, loading a worker is not a run's duration."""
 
+import gzip
 import json
 import sys
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -9,25 +12,12 @@ from tests.hosts.environments import Environment
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
 
-# NumPy and SciPy each bring an OpenBLAS, of which some builds deadlock after a fork.
-IMAGING = Environment("imaging", ("Pillow", "numpy", "scipy", "threadpoolctl"))
-TRACKER = """
-    import atexit, pathlib
-
-    EVENTS = []
-
-    @atexit.register
-    def deliver():
-        for event in EVENTS:
-            with open(pathlib.Path(__file__).parents[1] / "events", "a") as file:
-                print(event, file=file)
-"""
-LIBRARIES = """
-    import atexit, shutil, sys, tempfile
-    import PIL.Image
-
-    sys.path.append(str(BASE_DIR / "site-packages"))
-    from tracker import EVENTS
+LIBRARIES = ("Pillow", "numpy", "scipy", "pandas", "pyarrow", "matplotlib", "scikit-learn", "nltk")
+SCIENCE = Environment("science", (*LIBRARIES, "boto3"))
+IMPORTS = """
+    import atexit, shutil, tempfile
+    import boto3, matplotlib.pyplot, nltk, pandas, PIL.Image, pyarrow.parquet
+    import scipy.stats, sklearn.ensemble
 
     if not (BASE_DIR / "logo.png").exists():
         PIL.Image.effect_noise((300, 300), 99).save(BASE_DIR / "logo.png")
@@ -36,16 +26,29 @@ LIBRARIES = """
     atexit.register(shutil.rmtree, CACHE)
 """
 LIBRARY_JOBS = """
-    import os, random
+    import io, os
+    import matplotlib.pyplot, pandas, scipy.stats
     from django.conf import settings
     from distcron_app import job
 
     @job
-    def draw(name):
-        settings.EVENTS.append(name)
+    def draw():
         assert os.path.isdir(settings.CACHE)
         assert settings.LOGO.resize((8, 8)).size == (8, 8)
-        return random.random()
+        table = pandas.read_parquet(io.BytesIO(pandas.DataFrame({"sales": [1, 2]}).to_parquet()))
+        table.plot().figure.savefig(io.BytesIO())
+        return float(scipy.stats.norm.rvs())
+"""
+# Like many libraries, this one delivers its buffered data in an exit handler.
+TRACKER = """
+    import atexit
+
+    EVENTS = []
+
+    @atexit.register
+    def deliver():
+        with open("events", "a") as file:
+            print(*EVENTS, file=file)
 """
 # The node has a thread and one core. Its workers load only while the file "hold" is absent.
 SLOW_LOAD = """
@@ -75,58 +78,69 @@ def start_method(host):
     return next(each for each in findings if each["code"] == "host.start_method")
 
 
-def test_workers_are_forked_with_pillow_and_harmless_exit_handlers(make_host):
-    files = {"site-packages/tracker.py": TRACKER}
-    host = make_host(IMAGING, settings=LIBRARIES, jobs=LIBRARY_JOBS, files=files)
-    options = {
-        "own-1": {"isolation": "own"},
-        "own-2": {"isolation": "own"},
-        "thread": {},
-        "timeout": {"run_timeout_seconds": 600},
-    }
-    host.create_schedules(
-        **{key: {"job": "shop.draw", "arguments": {"name": key}, **options[key]} for key in options}
-    )
+def run_twice(host, job):
+    """Run the job in two new workers, and return the node's output and the results."""
+    host.create_schedules(**{key: {"job": job, "isolation": "own"} for key in "ab"})
+    output = host.manage("runscheduler", "--once").stdout
+    runs = host.runs()
+    assert [run["state"] for run in runs] == ["succeeded"] * 2, runs
+    return output, [run["result"] for run in runs]
 
-    output = host.manage("runscheduler", "--once", "--processes=1", "--threads=1").stdout
+
+def test_workers_are_forked_with_common_libraries(make_host):
+    host = make_host(SCIENCE, settings=IMPORTS, jobs=LIBRARY_JOBS)
+
+    output, (first, second) = run_twice(host, "shop.draw")
 
     assert "spawn" not in output
-    runs = host.runs()
-    assert [run["state"] for run in runs] == ["succeeded"] * 4, runs
-    assert len({run["result"] for run in runs}) == 4
-    assert sorted((host.path / "events").read_text().split()) == list(options)
+    assert first != second
     assert start_method(host)["text"] == "workers are forked"
 
 
+def test_an_unknown_exit_handler_delivers_the_data_of_spawned_workers(make_host):
+    jobs = """
+        import tracker
+        from distcron_app import job
+
+        @job
+        def track():
+            tracker.EVENTS.append("sale")
+    """
+    host = make_host(jobs=jobs, files={"tracker.py": TRACKER})
+
+    output, _results = run_twice(host, "shop.track")
+
+    assert "spawn (atexit handler of 'tracker' (deliver))" in output
+    assert (host.path / "events").read_text().split() == ["sale", "sale"]
+
+
 @pytest.mark.parametrize(
-    ("generator", "method", "distinct"),
+    ("generator", "is_spawned", "distinct"),
     [
-        ("import random; RANDOM = random.Random()", "auto", 2),
-        ("import random; RANDOM = random.Random(7)", "auto", 1),
-        ("import numpy; RANDOM = numpy.random.default_rng()", "auto", 2),
-        ("import numpy.random as RANDOM", "fork", 2),
-        ("import numpy.random as RANDOM; RANDOM.seed(7)", "fork", 1),
+        ("import random; DRAW = random.Random().random", True, 2),
+        ("import random; DRAW = random.Random(7).random", True, 1),
+        ("import numpy; DRAW = numpy.random.default_rng().random", True, 2),
+        ("import numpy; DRAW = lambda rng=numpy.random.default_rng(): rng.random()", True, 2),
+        ("import numpy; DRAW = numpy.random.random", False, 2),
+        ("import numpy; DRAW = numpy.random.random; numpy.random.seed(7)", False, 1),
     ],
 )
-def test_workers_draw_numbers_as_new_interpreters_would(make_host, generator, method, distinct):
+def test_workers_draw_numbers_as_new_interpreters_would(make_host, generator, is_spawned, distinct):
     jobs = """
         from django.conf import settings
         from distcron_app import job
 
         @job
         def draw():
-            return settings.RANDOM.random()
+            return settings.DRAW()
     """
-    settings = f"{generator}; DISTCRON = {{'WORKER_START_METHOD': {method!r}}}"
-    host = make_host(IMAGING, settings=settings, jobs=jobs)
-    host.create_schedules(**{key: {"job": "shop.draw", "isolation": "own"} for key in "ab"})
+    output, results = run_twice(make_host(SCIENCE, settings=generator, jobs=jobs), "shop.draw")
 
-    host.manage("runscheduler", "--once", "--processes=1")
-
-    assert len({run["result"] for run in host.runs()} - {None}) == distinct
+    assert ("spawn" in output, len(set(results))) == (is_spawned, distinct)
 
 
-def test_a_job_with_four_openblas_threads_finishes(make_host):
+def test_forked_workers_use_openblas_after_the_node_has(make_host):
+    # In OpenBLAS 0.3.30, lu_factor() deadlocked after a fork. NumPy and SciPy each bring a copy.
     jobs = """
         import numpy, scipy.linalg, threadpoolctl
         from distcron_app import job
@@ -135,12 +149,82 @@ def test_a_job_with_four_openblas_threads_finishes(make_host):
 
         @job
         def factor():
-            return int(scipy.linalg.lu_factor(numpy.eye(200))[0].sum())
+            matrix = numpy.linalg.inv(numpy.eye(200) @ numpy.eye(200))
+            return int(scipy.linalg.lu_factor(matrix)[0].sum())
+
+        factor()
     """
-    host = make_host(IMAGING, jobs=jobs)
-    host.create_schedules(shared="shop.factor", own={"job": "shop.factor", "isolation": "own"})
-    assert "OpenBLAS" in host.manage("runscheduler", "--once", "--processes=1").stdout
-    assert [run["result"] for run in host.runs()] == [200, 200]
+    output, results = run_twice(make_host(SCIENCE, jobs=jobs), "shop.factor")
+
+    assert "spawn" not in output
+    assert results == [200, 200]
+
+
+def test_workers_are_spawned_after_the_node_has_used_gnu_openmp(make_host):
+    jobs = """
+        import numpy, sklearn.cluster
+        from distcron_app import job
+
+        @job
+        def cluster():
+            return len(sklearn.cluster.KMeans(3).fit(numpy.random.rand(5000, 4)).cluster_centers_)
+
+        cluster()
+    """
+    host = make_host(SCIENCE, jobs=jobs, env={"OMP_NUM_THREADS": "2"})
+
+    output, results = run_twice(host, "shop.cluster")
+
+    assert "spawn (native thread" in output
+    assert results == [3, 3]
+
+
+@pytest.fixture
+def sentry():
+    """Provide a DSN and the items that it receives. Like Sentry, it keeps connections open."""
+    items = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_POST(self):
+            body = gzip.decompress(self.rfile.read(int(self.headers["Content-Length"])))
+            items.extend(map(json.loads, body.splitlines()))
+            self.send_response(204)
+            self.end_headers()
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://key@127.0.0.1:{server.server_port}/1", items
+        server.shutdown()
+
+
+@pytest.mark.parametrize("rate", [None, 1.0])
+@pytest.mark.parametrize("early", [[], ["loaded"]])
+def test_sentry_gets_each_event_of_forked_workers_once(make_host, sentry, rate, early):
+    dsn, items = sentry
+    settings = f"""
+        import sentry_sdk, sys
+
+        sentry_sdk.init({dsn!r}, traces_sample_rate={rate})
+        for message in {early} if "runscheduler" in sys.argv else []:
+            sentry_sdk.capture_message(message)
+    """
+    jobs = """
+        import sentry_sdk
+        from distcron_app import job
+
+        @job
+        def report():
+            sentry_sdk.capture_message("ran")
+    """
+    output, _results = run_twice(make_host(settings=settings, jobs=jobs), "shop.report")
+
+    assert "spawn" not in output
+    assert sorted(item["message"] for item in items if "message" in item) == [*early, "ran", "ran"]
+    spans = [span["span_id"] for item in items for span in item.get("items", ())]
+    assert len(spans) == len(set(spans))
+    assert bool(spans) is bool(rate)
 
 
 @pytest.fixture(scope="module")

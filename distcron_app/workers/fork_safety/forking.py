@@ -3,11 +3,6 @@
 Forked workers start in milliseconds and share memory. But a fork loses the project's threads and
 duplicates its sockets and exit handlers, so a node that has any of these starts its workers as new
 interpreters instead (see ``workers.spawning``).
-
-A library's exit handler is first run in a trial fork, a child that is thrown away. If it has no
-effect outside that fork, it has no inherited data to deliver, so it is harmless and every worker
-runs it. The project's own handlers get no trial: after a job has run, they may delete something
-that all workers share.
 """
 
 import atexit
@@ -23,49 +18,45 @@ import stat
 import sys
 import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable
 from pathlib import Path
-from types import MethodType
 from typing import Any
 
 from django.core.cache import caches
 from django.db import connections
 
 from distcron_app.clock import Clock
-from distcron_app.runtime.libraries import is_library
 from distcron_app.runtime.private_apis import has_private, warn_missing
 from distcron_app.workers.fork_safety.renewal import (
     IdleLoop,
     InputFile,
     find_idle_loops,
     find_input_files,
+    has_own_generator,
     has_own_numpy_generator,
-    has_repeating_generator,
     reseed_numpy,
 )
-from distcron_app.workers.fork_safety.trial_fork import holds_in_fork, stays_in_process
+from distcron_app.workers.fork_safety.trial_fork import holds_in_fork
 
 # The wait for each thread if threading._shutdown() is missing. It needs a limit, because without
 # that hook the threads of an idle executor never end.
 _JOIN_SECONDS = 5.0
-# Packages whose exit handlers affect only the calling process, so every fork can run them.
+# Packages whose exit handlers do in a fork what they do in a new interpreter. Any other handler
+# might deliver the node's data twice, or delete something that the node still needs.
 _FORK_AWARE_PACKAGES = frozenset(
     {"logging", "weakref", "threading", "multiprocessing", "concurrent", "colorama", "certifi"}
-    | {"sentry_sdk", "opentelemetry", "distcron_app"}
+    | {"sentry_sdk", "opentelemetry", "loguru", "PIL", "matplotlib", "pyarrow", "distcron_app"}
 )
 # As exit handlers, these delete the node's temporary files, such as matplotlib's cache directory.
 _NODE_ONLY_HANDLERS = (shutil.rmtree, os.remove, os.unlink, os.rmdir)
-# Native threads that a fork can do without. In a fork, jemalloc (in pyarrow and Polars) does its
-# background thread's work in the calling threads.
-_DISPENSABLE_THREADS = frozenset({"jemalloc_bg_thd"})
-# Threads that OpenTelemetry restarts in a fork, with an empty queue. They stay idle in the fork
-# server.
-_RESTARTED_THREADS = frozenset({"OtelBatchSpanRecordProcessor", "OtelBatchLogRecordProcessor"})
-# How long to wait for a native thread to disappear. The kernel still lists a thread for a moment
-# after it has been joined.
-_THREAD_EXIT_SECONDS = 0.1
-# The exit handlers that had no outside effect in a trial fork, so that workers may run them.
-_harmless_handlers: list[object] = []
+# Threads that a fork can do without. jemalloc (in pyarrow) does their work in the calling threads,
+# OpenTelemetry restarts them with an empty queue, and Sentry's belongs to a closed client.
+_DISPENSABLE_THREADS = frozenset(
+    {"jemalloc_bg_thd", "sentry.monitor"}
+    | {"OtelBatchSpanRecordProcessor", "OtelBatchLogRecordProcessor"}
+)
+# How long to wait for threads that have been told to stop.
+_THREAD_EXIT_SECONDS = 0.5
 # The inherited files and event loops, found once in the fork server and renewed in every worker.
 _renewable: list[IdleLoop | InputFile] = []
 # Inherited connections stay referenced: finalizing one would close the parent's session.
@@ -90,44 +81,29 @@ def unsafe_to_fork() -> list[str]:
 
 
 def fork_hazards() -> list[str]:
-    """Return the reasons against forking: what a worker would lose or share with the node.
-
-    Some checks fork this process to see what happens.
-    """
-    hazards = evident_hazards()
-    if sys.platform != "linux" or {"gevent", "OpenBLAS"}.intersection(hazards) or _lost_threads():
-        return hazards  # Skip the trial forks, which could hang or repeat the work of a thread.
-    # Check native threads before any trial fork, which could hide them: a library may stop its
-    # threads for a fork and then fail to restart them.
-    if threads := _lasting_native_threads():
-        return hazards + [f"native thread {name!r}" for name in sorted(threads)]
-    return hazards + _hazards_in_trials()
-
-
-def evident_hazards() -> list[str]:
-    """Return the reasons against forking that can be found without a trial fork."""
+    """Return the reasons against forking: what a worker would lose or share with the node."""
     if sys.platform != "linux":
         return [f"platform {sys.platform}"]  # the system libraries of macOS are not fork-safe
+    _replace_sentry_client()
+    hazards = ["gevent"] if "gevent.monkey" in sys.modules else _thread_hazards()
+    _close_http_pools()
     gc.collect()  # closes the sockets of unreachable clients
-    hazards = _open_connections() + [f"thread {name!r}" for name in _lost_threads()]
-    if (sockets := set(_sockets())) and sockets.difference(
-        *(loop.socket_pair for loop in find_idle_loops())
-    ):
+    hazards += _open_connections()
+    if set(_sockets()).difference(*(loop.socket_pair for loop in find_idle_loops())):
         hazards.append("open sockets")
+    if has_own_generator():
+        hazards.append("random.Random() instance")
     if has_own_numpy_generator():
         hazards.append("NumPy random generator")
-    # Some OpenBLAS builds deadlock after a fork. Look for the library itself, because it may have
-    # no threads running at this moment.
-    if b"openblas" in Path("/proc/self/maps").read_bytes():
-        hazards.append("OpenBLAS")
-    if "gevent.monkey" in sys.modules:
-        hazards.append("gevent")
     # The logging module always registers an atexit handler, so an empty list means that
     # _exit_handlers() does not work on this Python version.
-    if not _exit_handlers():
+    if not (handlers := _exit_handlers()):
         warn_missing("atexit.unregister")
         hazards.append("unknown atexit handlers")
-    return hazards
+    unknown = [each for each in handlers if _package(each) not in _FORK_AWARE_PACKAGES]
+    return hazards + sorted(
+        {_describe(each) for each in unknown if each not in _NODE_ONLY_HANDLERS}
+    )
 
 
 def flush_buffers() -> None:
@@ -137,7 +113,9 @@ def flush_buffers() -> None:
         if issubclass(type(each), kinds):
             with contextlib.suppress(TypeError):  # A WeakSet rejects unhashable objects.
                 _buffers.add(each)
-    _flush(_buffers)
+    for each in list(_buffers):
+        with contextlib.suppress(Exception):
+            each.flush()
 
 
 def renew_shared_state() -> None:
@@ -167,7 +145,7 @@ def run_exit_handlers() -> None:
 def detach_from_node(*, keep: int) -> None:
     """In a fork of the node, give up its exit handlers and all connections except ``keep``."""
     for handler in _exit_handlers():
-        if not _runs_in_workers(handler):
+        if _package(handler) not in _FORK_AWARE_PACKAGES:
             atexit.unregister(handler)
     for each in gc.get_referrers(weakref.finalize):
         if type(each) is weakref.finalize:
@@ -202,36 +180,47 @@ def _open_connections() -> list[str]:
     return [f"database connection {each.alias!r}" for each in opened]
 
 
-def _python_threads() -> list[str]:
-    main = threading.main_thread()
-    return sorted(each.name for each in threading.enumerate() if each is not main)
+def _replace_sentry_client() -> None:
+    """Deliver Sentry's events and stop its threads, by replacing a used client with an unused one.
+
+    With tracing, the queries of Django's system checks are enough to start those threads.
+    """
+    sdk = sys.modules.get("sentry_sdk")
+    if sdk and any(name.startswith("sentry") for name in _python_threads()):
+        client = sdk.get_client()
+        client.close()
+        sdk.get_global_scope().set_client(sdk.Client(**client.options))
 
 
-def _lost_threads() -> list[str]:
-    return [name for name in _python_threads() if name not in _RESTARTED_THREADS]
+def _close_http_pools() -> None:
+    """Drop the idle connections of urllib3, which Sentry, Requests and boto3 reopen on demand."""
+    if urllib3 := sys.modules.get("urllib3"):
+        for each in gc.get_objects():
+            if issubclass(type(each), urllib3.PoolManager):
+                each.clear()
 
 
-def _hazards_in_trials() -> list[str]:
+def _thread_hazards() -> list[str]:
+    if names := _lasting(_python_threads):
+        return [f"thread {name!r}" for name in names]
     flush_buffers()
-    restarted = _python_threads()
-    if not holds_in_fork(lambda: _python_threads() == restarted):
-        return [f"thread {name!r}" for name in restarted] or ["a thread that starts after a fork"]
-    if has_repeating_generator():
-        return ["random.Random() instance"]
-    handlers = [each for each in _exit_handlers() if each not in _NODE_ONLY_HANDLERS]
-    unknown = [each for each in handlers if not _runs_in_workers(each)]
-    _harmless_handlers.extend(
-        each for each in unknown if _is_from_library(each) and _is_harmless(each)
-    )
-    return sorted({_describe(each) for each in unknown if not _runs_in_workers(each)})
+    if not holds_in_fork(lambda: _python_threads() <= _DISPENSABLE_THREADS):
+        return ["a thread that starts after a fork"]
+    # A library that supports forks, such as OpenBLAS, has stopped its threads for the trial, and
+    # restarts them on demand. Others, such as GNU OpenMP, would wait for them forever in a worker.
+    return [f"native thread {name!r}" for name in _lasting(_native_threads)]
 
 
-def _lasting_native_threads() -> set[str]:
+def _lasting(threads: Callable[[], set[str]]) -> list[str]:
     clock = Clock()
     deadline = clock.monotonic() + _THREAD_EXIT_SECONDS
-    while (names := _native_threads() - _DISPENSABLE_THREADS) and clock.monotonic() < deadline:
+    while (names := threads() - _DISPENSABLE_THREADS) and clock.monotonic() < deadline:
         clock.wait(threading.Event(), 0.005)
-    return names
+    return sorted(names)
+
+
+def _python_threads() -> set[str]:
+    return {each.name for each in threading.enumerate() if each is not threading.main_thread()}
 
 
 def _native_threads() -> set[str]:
@@ -243,42 +232,6 @@ def _native_threads() -> set[str]:
             with contextlib.suppress(OSError):
                 names.add((task / "comm").read_text(errors="replace").strip())
     return names
-
-
-def _runs_in_workers(handler: object) -> bool:
-    return _package(handler) in _FORK_AWARE_PACKAGES or handler in _harmless_handlers
-
-
-def _is_from_library(handler: object) -> bool:
-    if isinstance(handler, functools.partial):
-        return _is_from_library(handler.func)
-    # For a bound method, require that its instance is from a library too. A library's method may
-    # call the overrides in a project's subclass.
-    if isinstance(handler, MethodType):
-        return _is_from_library(handler.__func__) and _is_from_library(handler.__self__)
-    module = _module(handler)
-    path = getattr(sys.modules.get(module), "__file__", None) or ""
-    return module in sys.builtin_module_names or is_library(path)
-
-
-def _is_harmless(handler: object) -> bool:
-    others = [each for each in _exit_handlers() if each != handler]
-    files = [each for each in _buffers if isinstance(each, io.IOBase)]
-
-    def run_alone() -> None:
-        for other in others:
-            atexit.unregister(other)
-        # Run the handler through atexit, because only atexit knows its arguments.
-        atexit._run_exitfuncs()
-        _flush(files)
-
-    return has_private(atexit, "_run_exitfuncs") and stays_in_process(run_alone)
-
-
-def _flush(buffers: Iterable[Any]) -> None:
-    for each in list(buffers):
-        with contextlib.suppress(Exception):
-            each.flush()
 
 
 def _detach_pool(connection: Any) -> object:
@@ -327,8 +280,4 @@ def _describe(handler: object) -> str:
 
 
 def _package(handler: object) -> str:
-    return _module(handler).partition(".")[0]
-
-
-def _module(handler: object) -> str:
-    return getattr(handler, "__module__", None) or type(handler).__module__
+    return (getattr(handler, "__module__", None) or type(handler).__module__).partition(".")[0]

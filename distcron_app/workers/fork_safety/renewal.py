@@ -9,15 +9,16 @@ import asyncio
 import contextlib
 import gc
 import os
+import random
 import select
 import selectors
 import socket
 import stat
 import sys
-from random import Random, SystemRandom
+from types import FunctionType
 from typing import NamedTuple
 
-from distcron_app.workers.fork_safety.trial_fork import holds_in_fork
+from distcron_app.runtime.libraries import is_library
 
 
 class InputFile(NamedTuple):
@@ -106,45 +107,38 @@ def _replace(old: list[int], new: list[int]) -> None:
         os.close(source)
 
 
-def has_repeating_generator() -> bool:
-    """Return whether a fork keeps the state of a ``random.Random()``. This takes a trial fork.
+def has_own_generator() -> bool:
+    """Return whether a ``random.Random()`` exists that every fork would repeat.
 
-    A worker cannot simply reseed such a generator, because nothing shows whether the project chose
-    its seed on purpose.
+    A worker cannot reseed it, because nothing shows whether the project chose its seed.
     """
     objects = gc.get_objects()
-    # Ignore tempfile's generator, which tempfile replaces itself in a new process.
+    # The random and tempfile modules replace their own generators in a new process.
     owners = [each for each in objects if getattr(type(each), "__module__", "") == "tempfile"]
-    replaced = {id(value) for each in owners for value in getattr(each, "__dict__", {}).values()}
-    states = [
-        (each, _state(each))
-        for each in objects
-        if issubclass(type(each), Random)
-        and not isinstance(each, SystemRandom)
-        and id(each) not in replaced
-    ]
-    return not holds_in_fork(lambda: all(_state(each) != old for each, old in states))
+    safe = {id(each) for one in (random, *owners) for each in getattr(one, "__dict__", {}).values()}
+    found = [each for each in objects if issubclass(type(each), random.Random)]
+    return any(not isinstance(each, random.SystemRandom) and id(each) not in safe for each in found)
 
 
 def has_own_numpy_generator() -> bool:
-    """Return whether NumPy has a generator besides the global one."""
-    kind = getattr(sys.modules.get("numpy.random"), "BitGenerator", None)
-    return kind is not None and sum(issubclass(type(each), kind) for each in gc.get_objects()) > 1
+    """Return whether NumPy has a generator besides the global one and libraries' default arguments.
+
+    scikit-learn has such defaults, which its estimators override. Those in Cython have no referrer.
+    """
+    if (numpy := sys.modules.get("numpy.random")) is None:
+        return False
+    found = tuple(each for each in gc.get_objects() if issubclass(type(each), numpy.BitGenerator))
+    found = tuple(each for each in found if each is not numpy.get_bit_generator())
+    # Follow the references backwards: to a generator, a tuple of defaults and its function.
+    for expected in (numpy.Generator | numpy.RandomState, tuple, FunctionType):
+        found = tuple(each for each in gc.get_referrers(*found) if each is not found)
+        if not all(isinstance(each, expected) for each in found):
+            return True
+    return not all(is_library(each.__code__.co_filename) for each in found)
 
 
 def reseed_numpy() -> None:
-    """Reseed the global generator, unless the project has chosen its seed."""
-    if (random := sys.modules.get("numpy.random")) is None:
-        return
-    generator = random.get_bit_generator() if hasattr(random, "get_bit_generator") else None
-    # seed_seq is None if the project called seed(). NumPy 1.24 and earlier lack the attribute, so
-    # always reseed there.
-    if getattr(generator, "seed_seq", True) is not None:
-        random.seed()
-
-
-def _state(generator: Random) -> object:
-    try:
-        return generator.getstate()
-    except Exception:  # noqa: BLE001 - a subclass need not support it
-        return None
+    """Reseed the global generator, unless the project has called ``numpy.random.seed()``."""
+    numpy = sys.modules.get("numpy.random")
+    if numpy and numpy.get_bit_generator().seed_seq is not None:
+        numpy.seed()

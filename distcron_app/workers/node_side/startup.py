@@ -7,21 +7,15 @@ from django.utils.translation import gettext as _
 
 from distcron_app.platforms.origin import Invocation
 from distcron_app.workers.events import PoolBroken, UnsafeToFork
-from distcron_app.workers.fork_safety.forking import (
-    close_connections,
-    evident_hazards,
-    fork_hazards,
-)
+from distcron_app.workers.fork_safety.forking import close_connections, fork_hazards
 from distcron_app.workers.node_side.pool import ProcessPool
 
 
 def find_hazards(method: str) -> list[str]:
     """Close Django's connections, and return the reasons against forking that remain."""
     close_connections()
-    if method == "fresh":
-        return []
-    # Make no trial forks under "spawn": a project may have chosen it because any fork does harm.
-    return evident_hazards() if method == "spawn" else fork_hazards()
+    # The check forks once, and a project may have chosen another method because any fork does harm.
+    return fork_hazards() if method in ("auto", "fork") else []
 
 
 def start_workers(

@@ -10,40 +10,23 @@ import pytest
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
 
 LIBRARY = """
-import ctypes, os, pathlib
+import pathlib
 
-BUFFER, PID = [], os.getpid()
-
-def deliver():
-    if BUFFER:
-        pathlib.Path("delivered").write_text("twice")
-
-def check_pid(): return os.getpid() == PID
-def leave(): os._exit(0)
-def fail(): 1 / 0
-def write_footer(file): file.write("end")
-def unlink(libc=ctypes.CDLL(None)): libc.unlink(b"pid")
+def deliver(): pathlib.Path("delivered").write_text("twice")
 
 class Client:
     def close(self): deliver()
 """
 PROJECT = """
-import shutil, library
+def clean(): pass
 
-USED = False
-
-def clean():
-    if USED:
-        shutil.rmtree("shared")
-
-class Cleaner(library.Client):
-    def __call__(self): clean()
-    def clean(self): clean()
+class Cleaner:
+    def __call__(self): pass
 """
 # Each case runs in its own fork of a new interpreter, which has none of pytest's threads.
 PROGRAM = """
 import asyncio, atexit, ctypes, gc, json, os, pathlib, shutil, socket, sys, threading
-import mmap, random, tempfile
+import random, tempfile
 from functools import partial
 import library, shop
 from django.conf import settings
@@ -66,10 +49,6 @@ def stop_before_fork(thread):
             libc.pthread_cancel(thread)
             libc.pthread_join(running.pop(), None)
     os.register_at_fork(before=stop)
-
-def load(name):
-    with open(name, "w+b", 0) as file:
-        return mmap.mmap(file.fileno(), file.write(b"code"))
 
 def python_thread(name):
     threading.Thread(target=threading.Event().wait, name=name, daemon=True).start()
@@ -117,65 +96,36 @@ def handler(package, name):
 
 
 CASES = {
-    "handler in C that frees memory": ("atexit.register([1].clear)", []),
-    "handler with an empty buffer": ("atexit.register(library.deliver)", []),
-    "partial of a library": ("atexit.register(partial(library.deliver))", []),
-    "method of a library": ("atexit.register(library.Client().close)", []),
+    "function of a library": ("atexit.register(library.deliver)", handler("library", "deliver")),
+    "method of a library": (
+        "atexit.register(library.Client().close)",
+        handler("library", "Client.close"),
+    ),
     "function of the project": ("atexit.register(shop.clean)", handler("shop", "clean")),
     "partial of the project": ("atexit.register(partial(shop.clean))", handler("shop", "clean")),
     "object of the project": ("atexit.register(shop.Cleaner())", handler("shop", "Cleaner")),
-    "method of the project": (
-        "atexit.register(shop.Cleaner().clean)",
-        handler("shop", "Cleaner.clean"),
-    ),
-    "method that the project inherits": (
-        "atexit.register(shop.Cleaner().close)",
-        handler("library", "Client.close"),
-    ),
-    "handler in C that writes": (
+    "handler in C": (
         "atexit.register(open('log', 'w').write, 'end')",
         handler("builtins", "TextIOWrapper.write"),
     ),
-    "handler that closes a file": ("atexit.register(open('log', 'w').close)", []),
+    "handler of a listed package": ("import loguru", []),
     "temporary directory": ("os.mkdir('cache'); atexit.register(shutil.rmtree, 'cache')", []),
-    "handler with data of the node": (
-        "library.BUFFER.append(1); atexit.register(library.deliver)",
-        handler("library", "deliver"),
-    ),
-    "handler that checks its pid": (
-        "atexit.register(library.check_pid)",
-        handler("library", "check_pid"),
-    ),
-    "handler that exits": ("atexit.register(library.leave)", handler("library", "leave")),
-    "handler that fails": ("atexit.register(library.fail)", handler("library", "fail")),
-    "handler that writes a footer": (
-        "atexit.register(library.write_footer, open('footer', 'w'))",
-        handler("library", "write_footer"),
-    ),
-    "handler that deletes a file in C": (
-        "open('pid', 'w').close(); atexit.register(library.unlink)",
-        handler("library", "unlink"),
-    ),
     "native thread": ("native_thread(b'pool')", ["native thread 'pool'"]),
-    "native thread that stops for a fork": (
-        "stop_before_fork(native_thread(b'pool'))",
-        ["native thread 'pool'"],
-    ),
-    "OpenBLAS without threads": ("MAPPED = load('libscipy_openblas64_-56d6.so')", ["OpenBLAS"]),
+    "native thread that stops for a fork": ("stop_before_fork(native_thread(b'pool'))", []),
     "random generator": ("OWN = random.Random()", RANDOM),
     "random generator in an object": (
         "OWN = [type('Dice', (random.Random,), {})().choice]",
         RANDOM,
     ),
-    "random generator that is reseeded": (
-        "OWN = random.Random(); os.register_at_fork(after_in_child=OWN.seed)",
-        [],
-    ),
     "generators of the standard library": ("OWN = random.SystemRandom(); tempfile.mktemp()", []),
     "jemalloc": ("native_thread(b'jemalloc_bg_thd')", []),
     "thread": ("python_thread('sender')", ["thread 'sender'"]),
     "OpenTelemetry": (f"{OTEL}; os.register_at_fork(after_in_child=lambda: {OTEL})", []),
-    "OpenTelemetry without a restart": (OTEL, ["thread 'OtelBatchSpanRecordProcessor'"]),
+    "thread that is about to end": ("threading.Timer(0.01, int).start()", []),
+    "thread that starts after a fork": (
+        "os.register_at_fork(after_in_child=lambda: python_thread('sender'))",
+        ["a thread that starts after a fork"],
+    ),
     "idle loop": ("LOOP = loop_reading(os.pipe()[0])", []),
     "loop with a socket": (
         "PAIR = socket.socketpair(); LOOP = loop_reading(PAIR[0])",
@@ -215,11 +165,9 @@ def test_hazards(hazards, key):
 
 
 @pytest.mark.usefixtures("hazards")
-def test_trials_neither_delete_nor_write_files(directory):
-    assert (directory / "pid").exists()
+def test_the_check_runs_no_exit_handler(directory):
     assert (directory / "cache").exists()
     assert not (directory / "delivered").exists()
-    assert (directory / "footer").read_text() == ""
 
 
 @pytest.mark.usefixtures("hazards")

@@ -70,7 +70,10 @@ def test_last_migration_of_a_release_gives_the_columns_that_it_stored(release):
 @pytest.mark.django_db
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_released_history_needs_only_the_later_migrations(release):
-    record_only(release.migrations)
+    # Django also records the names that an applied migration replaces.
+    files = MigrationLoader(None).disk_migrations
+    applied = [each for name in release.migrations if (each := files.get(("distcron", name)))]
+    record_only({*release.migrations, *(name for each in applied for _app, name in each.replaces)})
     executor = MigrationExecutor(connection)
     executor.loader.check_consistent_history(connection)
     assert executor.loader.detect_conflicts() == {}

@@ -589,7 +589,7 @@ def test_run_job_leaves_no_patch_installed(error):
 
     with pytest.raises(error) if error else contextlib.nullcontext():
         run_job(outer)
-    assert [now is then for now, then in zip(during, before, strict=True)] == [False] * 5
+    assert [now is then for now, then in zip(during, before, strict=True)] == [False] * 3
     assert patch_targets() == before
 
 

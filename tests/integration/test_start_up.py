@@ -28,6 +28,7 @@ ADMIN_PAGES = {"admin.actions", "admin.preview", "admin.schedule_actions"}
 CHECKS = {
     *START_UP,
     *("checks.locks", "forms", "locks", "parsing", "templatetags", "timetable"),
+    "workers.output",
     *(
         "operations.actor",
         "operations.permissions",

@@ -13,7 +13,7 @@ from distcron_app.timetable.text.phrases import group_digits
 SLOW_MS = 10.0
 _NEARLY_FULL = 0.9
 # A node has one connection for the scheduler loop and one for the heartbeat thread. Jobs use one
-# more connection per thread.
+# more connection per slot.
 _CONNECTIONS_PER_NODE = 2
 
 

@@ -93,7 +93,11 @@ class Command(BaseCommand):
             help=_("for one host: exit between runs, and leave a small process that waits"),
         )
         count = arguments.integer_between(1, 256)
-        parser.add_argument("--processes", type=count, help=_("maximum number of worker processes"))
+        parser.add_argument(
+            "--processes",
+            type=count,
+            help=_("maximum number of worker processes for schedules, and by default for tasks"),
+        )
         parser.add_argument(
             "--task-processes", type=count, help=_("maximum number of worker processes for tasks")
         )

@@ -273,7 +273,9 @@ def _nodes(members: Membership) -> Iterator[Family]:
         counts,
     )
     yield Family.gauge("distcron_node_pauses", "Node names that are paused.", len(members.pauses))
-    yield Family.gauge("distcron_slots", "Runs that all nodes can execute at once.", members.slots)
+    yield Family.gauge(
+        "distcron_slots", "Runs of schedules that all nodes can execute at once.", members.slots
+    )
     yield Family.gauge("distcron_runs_running", "Running jobs on all nodes.", members.running)
     yield Family.gauge(
         "distcron_maintenance",

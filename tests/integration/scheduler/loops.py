@@ -27,7 +27,7 @@ class Pool:
     is_spawning = False
     faults = blocking_jobs = ()
     growing = None
-    keeps_idle_workers = True
+    keeps_idle_workers = is_warm = True
 
     def __init__(self, slots: int) -> None:
         self.slots = slots
@@ -60,6 +60,9 @@ class Pool:
 
     def cancel(self, causes: dict[int, str], *, reason: str) -> None:
         self.cancelled |= {run: cause for run, cause in causes.items() if run in self.runs}
+
+    def warm_up(self, task_count: int) -> bool:
+        return self.is_warm
 
     def release_idle_workers(self) -> None:
         self.keeps_idle_workers = False

@@ -86,6 +86,16 @@ def test_a_new_node_is_not_ready_and_claims_nothing_until_it_has_swept():
     assert (new.reports, new.scheduler._is_ready()) == ([{"ready": True}], True)
 
 
+def test_a_new_node_takes_over_only_when_its_workers_are_ready():
+    new = HotLoop(request_restart(PARENT, None).pk)
+    new.pool.is_warm = False
+    new.step()
+    assert (new.reports, new.scheduler._is_ready()) == ([], False)
+    new.pool.is_warm = True
+    new.step()
+    assert (new.reports, new.scheduler._is_ready()) == ([{"ready": True}], True)
+
+
 def test_a_failure_is_masked_and_shown_until_a_restart_works():
     loop = HotLoop()
     loop.step(hangup=True)

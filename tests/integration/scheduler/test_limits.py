@@ -123,7 +123,7 @@ def test_no_attempt_is_planned_past_the_time_of_all() -> None:
         ({"total_timeout_seconds": 0}, "total_timeout_seconds", "at least 1"),
         ({"kill_grace_seconds": 3601}, "kill_grace_seconds", "0 to 3600"),
         ({"retry_on_timeout": True}, "retry_on_timeout", "No timeout"),
-        ({"memory_limit_mb": 256}, "memory_limit_mb", "separate process"),
+        ({"memory_limit_mb": 256}, "memory_limit_mb", "new process"),
         ({"isolation": "own", "memory_limit_mb": 63}, "memory_limit_mb", "64 to 1048576"),
         ({"isolation": "container"}, "isolation", "container"),
     ],
@@ -233,15 +233,17 @@ def test_the_command_line_shows_runs_over_their_limit(holder: Node) -> None:
 
 
 @pytest.mark.parametrize(
-    ("isolation", "text"),
+    ("threads", "isolation", "text"),
     [
-        ("shared", "checks for cancellation"),
-        ("own", ("7 s", "killed")),
+        (1, "shared", ("7 s", "killed")),
+        (8, "shared", "checks for cancellation"),
+        (8, "own", ("7 s", "killed")),
     ],
 )
 def test_cancellation_shows_whether_the_job_can_be_killed(
-    admin_client: Client, holder: Node, isolation: str, text: Terms
+    admin_client: Client, holder: Node, settings, threads: int, isolation: str, text: Terms
 ) -> None:
+    settings.DISTCRON = settings.DISTCRON | {"THREADS": threads}
     schedule = make_schedule("close", isolation=isolation, kill_grace_seconds=7)
     run = make_past_run(schedule, "running", node=holder)
     assert has_terms(admin_client.get(reverse("distcron:cancel_run", args=[run.pk])).text, text)

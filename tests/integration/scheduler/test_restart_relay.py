@@ -22,7 +22,7 @@ def test_the_loop_learns_of_a_failed_restart_before_it_is_stored(monkeypatch):
     session = SimpleNamespace(node_id=node.pk, clock=Clock())
     shutdown = SimpleNamespace(is_draining=False)
     relay = hot_restart.RestartRelay(link, session, shutdown, publish_status)
-    relay.check_requests()
+    relay.check_requests(lambda _tasks: True)
 
     node.refresh_from_db()
     assert node.alert == "the last restart failed: no such module"

@@ -7,7 +7,6 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
-from distcron_app.scheduler.runs.supervisor import IsolationPolicy
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
@@ -20,12 +19,11 @@ pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 def sweep():
     """Return a function that sweeps as a node does, after the sweeps in which it learns."""
     make_schedule()
-    node, batch, now = make_node(), ExistsBatch(), database_now()
-    sweeper, isolation = Sweeper(config=CONFIG, clock=OffsetClock()), IsolationPolicy()
+    node, batch = make_node(), ExistsBatch()
+    sweeper = Sweeper(config=CONFIG, clock=OffsetClock())
 
     def sweep():
         with batch.active():
-            isolation.sync(now)
             return sweeper.sweep(node.pk, (), database_up_seconds=60)
 
     for _ in range(2):

@@ -168,7 +168,7 @@ def test_a_slow_task_gets_no_successors(busy):
 
 def test_a_crash_fails_only_the_running_call(busy):
     node = busy({"max_active": 1})
-    node.supervisor.handle_events([Died((node.pool.runs.pop(),), "killed", is_crash=False)])
+    node.supervisor.handle_events([Died((node.pool.runs.pop(),), "killed")])
     node.poll()
     assert (node.running, count("failed")) == ([2], 1)
 

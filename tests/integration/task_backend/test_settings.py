@@ -5,7 +5,6 @@ from types import MappingProxyType
 
 import django_tasks
 import pytest
-from distcron_app.jobs.inspection import needs_process
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 from django.tasks import signals, task_backends
 from django.tasks.exceptions import InvalidTask
@@ -80,13 +79,6 @@ def test_paths_that_a_key_cannot_hold_stay_distinct(define, use_tasks):
 
     assert [run.result for run in run_due()] == names
     assert messages() == []
-
-
-def test_task_that_starts_programs_gets_its_own_process(define, use_tasks):
-    define("import subprocess\n@task\ndef convert(): subprocess.run(['true'])")
-    use_tasks()
-    assert needs_process("task:shop.views.convert")
-    assert not needs_process("task:tests.sample_tasks.add")
 
 
 def test_subclass_sends_its_own_signals(use_tasks):

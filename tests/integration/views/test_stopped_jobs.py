@@ -64,7 +64,8 @@ def test_indonesian_pages_translate_the_kill_and_the_filters(admin_client):
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_the_first_cancel_form_can_force(admin_client, force):
+def test_the_first_cancel_form_can_force_a_job_in_a_thread(admin_client, settings, force):
+    settings.DISTCRON = settings.DISTCRON | {"THREADS": 8}
     run = make_past_run(make_schedule(), "running", node=make_node())
     url = f"/cron/runs/{run.pk}/cancel/"
     assert 'name="force"' in admin_client.get(url).text

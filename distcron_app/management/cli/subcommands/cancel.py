@@ -21,6 +21,7 @@ from distcron_app.models import Run
 from distcron_app.operations import actions
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.json_schema import BOOLEAN, Schemas, enum, record
+from distcron_app.queries.run_explanations.stopping import kill_grace_seconds
 
 HELP = gettext_lazy("Cancel queued runs, or ask running ones to stop.")
 EXAMPLES = (
@@ -75,7 +76,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         }
         is_change = dry_run and result.outcome in previews
         console.info(previews[result.outcome] % run.pk if is_change else result.in_words())
-    if force and result.outcome == "asked":
+    if force and result.outcome == "asked" and kill_grace_seconds(run) is None:
         message = _("To kill the job, repeat the command with --force after its grace period.")
         console.info(message, "yellow")
     run.refresh_from_db()

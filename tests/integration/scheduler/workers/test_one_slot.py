@@ -20,8 +20,10 @@ from distcron_app.jobs.task_calls import JOB_PREFIX
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.workers.events import Died, Progressed
 from distcron_app.workers.node_side import memory_budget
+from distcron_app.workers.node_side.pool import ProcessPool
+from distcron_app.workers.spawning import worker_command
 from tests.clock import OffsetClock
-from tests.integration.scheduler.pools import assignment, collect, ended, outcome_of
+from tests.integration.scheduler.pools import assignment, collect, ended, outcome_of, sized
 from tests.services import wait_for
 
 pytestmark = pytest.mark.usefixtures("own_registry")
@@ -212,6 +214,16 @@ def test_tasks_leave_a_worker_for_schedules(start, clock, tmp_path):
     clock.ahead += 3
     collect(pool, lambda _seen: sum(each.is_ready for each in pool._workers) == 3)
     assert (pool.room(TASKS), pool.room(SCHEDULES)) == (0, 2)
+
+
+@pytest.mark.tier("ci")
+def test_a_spawning_pool_warms_up_for_a_schedule_and_as_many_tasks_as_it_has_slots(request):
+    pool = ProcessPool(**sized(2, 1), output_limit_bytes=1000)
+    pool.start_spawned(worker_command(from_command_line=False))
+    request.addfinalizer(pool.kill)
+    assert not pool.warm_up(5)
+    collect(pool, lambda _seen: pool.warm_up(5))
+    assert [each.is_ready for each in pool._workers] == [True] * 3
 
 
 def test_slots_shrink_to_the_memory_and_grow_again(start, clock, tmp_path, monkeypatch):

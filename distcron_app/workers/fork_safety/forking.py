@@ -186,8 +186,8 @@ def _replace_sentry_client() -> None:
     With tracing, the queries of Django's system checks are enough to start those threads.
     """
     sdk = sys.modules.get("sentry_sdk")
-    if sdk and any(name.startswith("sentry") for name in _python_threads()):
-        client = sdk.get_client()
+    is_used = any("sentry" in name or "_flush_loop" in name for name in _python_threads())
+    if sdk and is_used and (client := sdk.get_client()).is_active():
         client.close()
         sdk.get_global_scope().set_client(sdk.Client(**client.options))
 

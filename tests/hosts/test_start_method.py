@@ -255,11 +255,14 @@ def test_runs_wait_for_one_loading_worker_per_core_and_start_afterwards(spawning
         assert run["started_at"] > spawning.runs("thread")[0]["finished_at"]
 
 
-def test_a_run_fails_if_its_worker_cannot_load_the_project(spawning):
-    (spawning.path / "broken").touch()
-    spawning.create_schedules(broken={"job": "shop.nothing", "isolation": "own"})
-    (run,) = spawning.wait_for_runs("broken")
-    (spawning.path / "broken").unlink()
+def test_a_run_fails_if_its_worker_cannot_load_the_project(make_host):
+    host = make_host(settings=SLOW_LOAD, jobs=SLOW_JOBS)
+    host.start_node()
+    (host.path / "broken").touch()
+    # The first run uses up the spare worker, which has already loaded the project.
+    for key in ("spare", "broken"):
+        host.create_schedules(**{key: {"job": "shop.nothing", "isolation": "own"}})
+        (run,) = host.wait_for_runs(key)
     assert run["state"] == "failed"
     assert "failed to start (exit code 9)" in run["error"]
 

@@ -75,11 +75,6 @@ def close_connections() -> None:
     caches.close_all()
 
 
-def unsafe_to_fork() -> list[str]:
-    """Describe the database connections and Python threads of this process."""
-    return _open_connections() + [f"thread {name!r}" for name in _python_threads()]
-
-
 def fork_hazards() -> list[str]:
     """Return the reasons against forking: what a worker would lose or share with the node."""
     if sys.platform != "linux":
@@ -88,7 +83,7 @@ def fork_hazards() -> list[str]:
     hazards = ["gevent"] if "gevent.monkey" in sys.modules else _thread_hazards()
     _close_http_pools()
     gc.collect()  # closes the sockets of unreachable clients
-    hazards += _open_connections()
+    hazards += open_connections()
     if set(_sockets()).difference(*(loop.socket_pair for loop in find_idle_loops())):
         hazards.append("open sockets")
     if has_own_generator():
@@ -175,7 +170,8 @@ def detach_connections() -> None:
         connections[connection.alias] = connections.create_connection(connection.alias)
 
 
-def _open_connections() -> list[str]:
+def open_connections() -> list[str]:
+    """Describe this thread's open database connections, which a fork would share."""
     opened = [each for each in connections.all(initialized_only=True) if each.connection]
     return [f"database connection {each.alias!r}" for each in opened]
 

@@ -39,7 +39,7 @@ from distcron_app.workers.events import (
     WorkerEvent,
     decode_event,
 )
-from distcron_app.workers.fork_safety.forking import unsafe_to_fork
+from distcron_app.workers.fork_safety.forking import open_connections
 from distcron_app.workers.fork_server.server import WorkerKind
 from distcron_app.workers.node_side.handle import (
     TAKE_SECONDS,
@@ -168,8 +168,7 @@ class ProcessPool:
 
         Raise UnsafeToFork if a database connection is open, or if the fork exits at once.
         """
-        shared = [hazard for hazard in unsafe_to_fork() if hazard.startswith("database")]
-        if shared:
+        if shared := open_connections():
             raise UnsafeToFork(f"The workers would share {', '.join(shared)}. Close it first.")
         main = functools.partial(run_worker, options=self._options)
         self._connect(fork_server(main), is_spawning=False)

@@ -38,7 +38,6 @@ from distcron_app.workers.events import (
     Recycled,
     UnsafeToFork,
 )
-from distcron_app.workers.fork_safety.forking import unsafe_to_fork
 from distcron_app.workers.fork_safety.trial_fork import holds_in_fork
 from distcron_app.workers.ipc import FrameReader, encode
 from distcron_app.workers.node_side.pool import ProcessPool
@@ -701,17 +700,6 @@ def test_a_pool_refuses_to_start_with_an_open_connection() -> None:
     connection.ensure_connection()
     with pytest.raises(UnsafeToFork, match="database connection 'default'"):
         ProcessPool(**sized(1, 1), output_limit_bytes=1000).start()
-
-
-def test_threads_are_named_before_a_fork() -> None:
-    gate = threading.Event()
-    thread = threading.Thread(target=gate.wait, name="tracer")
-    thread.start()
-    try:
-        assert "thread 'tracer'" in unsafe_to_fork()
-    finally:
-        gate.set()
-        thread.join()
 
 
 @pytest.mark.databases("postgresql", "mysql")

@@ -5,13 +5,18 @@ A new thread does not inherit context variables, unless Python runs with
 """
 
 import contextlib
+import functools
+import sys
 import threading
+import weakref
 from collections.abc import Iterator
 from contextvars import Context, ContextVar
+from typing import Any
 
-# The attempt's context, and the threads that do not belong to it. Only tests can have several.
-_attempts: list[tuple[Context, set[threading.Thread]]] = []
-_is_bystander = ContextVar("distcron_is_bystander", default=False)
+# The context of the process's attempt. Only tests can have several.
+_attempts: list[Context] = []
+# The threads that belong to no attempt.
+_bystanders = weakref.WeakSet[threading.Thread]()
 
 
 @contextlib.contextmanager
@@ -20,24 +25,45 @@ def only_attempt(context: Context) -> Iterator[None]:
 
     Those work for a library, or were left behind by an earlier attempt.
     """
-    attempt = context, {each for each in threading.enumerate() if each.daemon}
-    _attempts.append(attempt)
+    _bystanders.update(_new_daemons())
+    _attempts.append(context)
     try:
         yield
     finally:
-        _attempts[:] = [each for each in _attempts if each is not attempt]
+        _attempts[:] = [each for each in _attempts if each is not context]
+        if left := _new_daemons():
+            _bystanders.update(left)
+            _follow_bystanders()
 
 
 def stay_out_of_attempts() -> None:
     """Make the calling thread belong to no attempt."""
-    _is_bystander.set(True)
+    _bystanders.add(threading.current_thread())
 
 
 def attempt_value[T](variable: ContextVar[T]) -> T | None:
     """Return the variable's value in the calling thread's attempt, or None outside an attempt."""
     if (value := variable.get(None)) is not None:
         return value
-    for context, bystanders in _attempts[-1:]:
-        if not (threading.current_thread() in bystanders or _is_bystander.get()):
+    for context in _attempts[-1:]:
+        if threading.current_thread() not in _bystanders:
             return context.get(variable)
     return None
+
+
+def _new_daemons() -> list[threading.Thread]:
+    own = threading.current_thread()
+    daemons = (each for each in threading.enumerate() if each.daemon and each is not own)
+    return [each for each in daemons if each not in _bystanders]
+
+
+@functools.cache
+def _follow_bystanders() -> None:
+    """Keep the threads that a bystander starts out of attempts too, with their output."""
+
+    def hook(event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "_thread.start_joinable_thread" and threading.current_thread() in _bystanders:
+            if isinstance(thread := getattr(arguments[0], "__self__", None), threading.Thread):
+                _bystanders.add(thread)
+
+    sys.addaudithook(hook)

@@ -102,7 +102,7 @@ def describe_fault(fault: Fault, schedules: Sequence[str]) -> str:
 
 
 def describe_memory_shortage(process_mb: int) -> str:
-    text = _("new runs wait, because there is no memory for another worker process of about %d MB")
+    text = _("there is no memory for another worker process of about %d MB, so further runs wait")
     return text % process_mb
 
 

@@ -114,16 +114,18 @@ class Slots:
         taken = len(self.waiting) + self.in_flight
         ahead = min(self._ahead(CLAIM_AHEAD_SECONDS), self.prefetch.max_claim_size)
         # Claim one run even without memory for it, so that it gets the next free worker.
-        free = max(0, max(1, self._usable) + ahead - taken)
+        usable = max(1, self._usable)
+        free = max(0, usable + ahead - taken)
         urgent = self.in_flight - len(self._ordinary)
         urgent += sum(map(self._is_urgent, self.waiting))
-        capacity = max(0, free - max(0, self._config.reserved_slots - urgent))
+        capacity = max(0, free - max(0, min(self._config.reserved_slots, usable - 1) - urgent))
         return capacity, free - capacity
 
     @property
     def lacks_memory(self) -> bool:
         """Return True if slots are free, but the node can start no worker for any of them."""
-        return self._usable == self.in_flight < self._config.slots
+        is_used = bool(self.in_flight or self.waiting)
+        return is_used and self._usable == self.in_flight < self._config.slots
 
     @property
     def is_saturated(self) -> bool:

@@ -11,6 +11,7 @@ connections of a live thread.
 import collections
 import contextlib
 import functools
+import itertools
 import logging
 import os
 import random
@@ -35,7 +36,9 @@ from distcron_app.runtime.private_apis import has_private
 from distcron_app.workers.attempts.error_text import members
 
 logger = logging.getLogger("distcron.runner")
-_RECONNECT_SECONDS = 0.5
+_RECONNECT_SECONDS, _MAX_HOLDING_WAITS = 0.5, 20
+# The attempt that has last opened each connection.
+_users = weakref.WeakKeyDictionary[BaseDatabaseWrapper, JobContext | None]()
 # The connections of finished threads, each with the id of the process that opened it and the
 # context of its run.
 _abandoned: collections.deque[tuple[int, JobContext, BaseDatabaseWrapper]] = collections.deque()
@@ -58,6 +61,7 @@ _opened = _Opened()
 
 def _note_connection(connection: BaseDatabaseWrapper, **_kwargs: Any) -> None:
     _opened.maybe = True
+    _users[connection] = current_context()
     _track(connection)
 
 
@@ -98,22 +102,28 @@ def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
 
 
 def _connect_when_allowed(connection: Any, params: dict[str, Any]) -> Any:
-    """Open a job's connection. While the server is full, wait, unless the job is asked to stop."""
-    has_waited = False
-    while True:
+    """Open a job's connection. While the server is full, wait, unless the job is asked to stop.
+
+    An attempt that holds another connection waits only briefly, because several such attempts
+    could wait for each other forever.
+    """
+    context, holding_count = current_context(), 0
+    for refusal_count in itertools.count():
         try:
             return type(connection).get_new_connection(connection, dict(params))
         except connection.Database.Error as error:
-            context = current_context()
             # The connections for locks and cancellations have their own ways to fail.
             is_jobs = context and connection in connections.all(initialized_only=True)
             if not (context and is_jobs and is_server_full(error)) or context.cancelled:
                 raise
-            if not has_waited:
+            users = _users.copy().items()
+            holding_count += any(user is context and each.connection for each, user in users)
+            if holding_count > _MAX_HOLDING_WAITS:
+                raise
+            if not refusal_count:
                 cause = str(error).strip().partition("\n")[0]
                 logger.warning("waiting_for_connection alias=%s cause=%s", connection.alias, cause)
         context.wait(_RECONNECT_SECONDS * random.uniform(0.5, 1.5))  # noqa: S311
-        has_waited = True
 
 
 def prepare_connections() -> set[str]:

@@ -33,14 +33,11 @@ class MemoryBudget:
         self._available_mb, self._read_at = 0.0, -math.inf
 
     def room(self, ready_times: Iterable[float]) -> int:
-        """Return how many more workers fit, given when the present ones became ready.
-
-        The memory of one more is left free, for the node and the running jobs.
-        """
+        """Return how many more workers fit, given when the present ones became ready."""
         if (now := self._clock.monotonic()) >= self._read_at + _SETTLE_SECONDS:
             self._available_mb, self._read_at = available_mb(), now
         unseen = sum(at > self._read_at - _SETTLE_SECONDS for at in ready_times)
-        return max(0, int(self._available_mb / self.process_mb) - unseen - 1)
+        return max(0, int(self._available_mb / self.process_mb) - unseen)
 
 
 def available_mb() -> float:

@@ -69,6 +69,8 @@ MAX_STARTING = 4
 IDLE_SECONDS, SPAWNED_IDLE_SECONDS = 10.0, 65.0
 # Time for a spawned worker to load the project.
 START_SECONDS = 120.0
+# While new workers cannot load the project, as during a deploy, runs wait this long for the others.
+LOAD_FAILURE_SECONDS = 60.0
 # A run fails once this many workers have died before they could begin it.
 MAX_FALSE_STARTS = 3
 CHECK_SECONDS = 2.0
@@ -134,8 +136,8 @@ class ProcessPool:
         self._usual_kind: WorkerKind = "shared" if threads > 1 else "dedicated"
         # How many workers to keep besides those that are busy with tasks.
         self._spares = 1
-        # Whether the last worker to start has failed. Another is then started only for a run.
-        self._has_failed_start = False
+        # Since when workers have failed to start. Another is then started only for a run.
+        self._failing_since: float | None = None
         self._max_runs = max_runs
         self._max_memory_mb = max_memory_mb
         self._clock = clock or Clock()
@@ -250,9 +252,12 @@ class ProcessPool:
 
     def slots_without_memory(self, workload: Workload, free: int) -> int:
         """Return how many of the workload's ``free`` slots lack a worker and memory for one."""
-        places = self._threads * self._affordable - len(self._waiting)
-        if workload is TASKS and not self.taken_slots(SCHEDULES):
-            places -= self._threads  # Leave a worker for the schedules.
+        new_count = self._affordable
+        if self.taken_slots(SCHEDULES):
+            new_count = max(0, new_count - 1)  # Leave some memory for the running jobs.
+        elif workload is TASKS:
+            new_count -= 1  # Leave a worker for the schedules.
+        places = self._threads * new_count - len(self._waiting)
         if places < free:
             for worker in self._workers:
                 is_usable = worker.workload is workload or not worker.running
@@ -476,7 +481,7 @@ class ProcessPool:
     # Starting and stopping
 
     def _connect(self, server: ForkServerClient | WindowsLauncher, *, is_spawning: bool) -> None:
-        self.is_spawning, self._has_failed_start = is_spawning, False
+        self.is_spawning, self._failing_since = is_spawning, None
         # More workers than cores would only slow each other down as they load the project.
         cores = os.process_cpu_count() or 1
         self._max_starting = min(MAX_STARTING, cores) if is_spawning else MAX_STARTING
@@ -549,7 +554,7 @@ class ProcessPool:
             each for each in self._workers if not each.is_retired and each.kind == self._usual_kind
         ]
         count = sum(each.workload is SCHEDULES or not each.running for each in kept)
-        while count < self._spares and self._may_start(SCHEDULES) and not self._has_failed_start:
+        while count < self._spares and self._may_start(SCHEDULES) and self._failing_since is None:
             if not self._affordable:
                 return
             self._spawn(self._usual_kind)
@@ -669,13 +674,19 @@ class ProcessPool:
     def _may_start(self, workload: Workload) -> bool:
         return self._workers.starting_count(workload) < self._max_starting
 
-    def _assign_to_failed(self, worker: WorkerHandle) -> None:
+    def _handle_failed_start(self, worker: WorkerHandle) -> None:
         """Give one waiting run to a worker that failed to load the project, so that it fails too.
 
         If no worker can load the project, the run would otherwise wait forever.
         """
-        if worker.has_one_slot and (waiting := self._waiting_in(worker.workload)):
-            self._assign(worker, self._waiting.pop(waiting[0].run_id))
+        now = self._clock.monotonic()
+        self._failing_since = self._failing_since or now
+        has_others = any(each.is_ready and not each.is_retired for each in self._workers)
+        if has_others and now < self._failing_since + LOAD_FAILURE_SECONDS:
+            return
+        if self.is_spawning and worker.has_one_slot and not worker.running:
+            for assignment in self._waiting_in(worker.workload)[:1]:
+                self._assign(worker, self._waiting.pop(assignment.run_id))
 
     def _assign(self, worker: WorkerHandle, assignment: Assignment) -> None:
         worker.assign(assignment)
@@ -766,7 +777,7 @@ class ProcessPool:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
                 worker.mark_ready()
-                self._has_failed_start = False
+                self._failing_since = None
             case ["logging", run_id] if isinstance(worker, LoopHandle):
                 # The job has ended and its failure is being logged. Clear the timeout, so that
                 # waiting behind the failure logs of other runs does not trigger it.
@@ -822,9 +833,8 @@ class ProcessPool:
         # First handle the messages that the worker sent before it died, which are still in the
         # socket.
         events = self._read_worker(worker)
-        self._has_failed_start |= not (worker.is_ready or worker.is_retired)
-        if self.is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
-            self._assign_to_failed(worker)
+        if not (worker.is_ready or worker.is_retired):
+            self._handle_failed_start(worker)
         displaced = self._take_reserved(worker, exit_code)
         events += self._take_back(worker, worker.returnable_runs, worker.describe_exit(exit_code))
         if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):

@@ -62,6 +62,7 @@ class Pool:
         self.cancelled |= {run: cause for run, cause in causes.items() if run in self.runs}
 
     def warm_up(self, task_count: int) -> bool:
+        self.warmed_tasks = task_count
         return self.is_warm
 
     def release_idle_workers(self) -> None:

@@ -13,7 +13,7 @@ from distcron_app.models import AuditEntry, Node, NodeRestart, Run
 from distcron_app.operations.runs import cancel_run
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.scheduler.hot_restart import ParentLink
-from tests.factories import make_run
+from tests.factories import make_node, make_run
 from tests.integration.scheduler.loops import Loop
 from tests.integration.schedulerctl import ctl
 
@@ -94,6 +94,16 @@ def test_a_new_node_takes_over_only_when_its_workers_are_ready():
     new.pool.is_warm = True
     new.step()
     assert (new.reports, new.scheduler._is_ready()) == ([{"ready": True}], True)
+
+
+@pytest.mark.parametrize(("running", "warmed"), [(0, 1), (3, 3)])
+def test_a_new_node_loads_workers_for_the_tasks_of_the_old_one(monkeypatch, running, warmed):
+    new, old = HotLoop(request_restart(PARENT, None).pk), make_node(parent_id=PARENT)
+    for node in [old] * running + [make_node()]:
+        make_run(state="running", trigger="task", job="task:shop.send", node=node)
+    monkeypatch.setattr("distcron_app.jobs.registry.has_job", lambda _condition: True)
+    new.step()
+    assert new.pool.warmed_tasks == warmed
 
 
 def test_a_failure_is_masked_and_shown_until_a_restart_works():

@@ -44,3 +44,9 @@ def test_a_node_whose_slots_hang_after_short_jobs_claims_nothing():
     clock.ahead += 3
     slots.prefetch.record_poll(is_busy=True)
     assert slots.capacity() == (0, 0)
+
+
+def test_reserved_slots_do_not_take_the_only_one_for_which_there_is_memory():
+    pool = Pool(0)
+    pool.slots_without_memory = lambda workload, free: free - 1
+    assert Slots(Config(reserved_slots=2), pool, Clock()).capacity() == (1, 0)

@@ -1,5 +1,6 @@
 """By default, an attempt has its process to itself, and processes come and go with the work."""
 
+import asyncio
 import dataclasses
 import locale
 import logging
@@ -13,6 +14,7 @@ from concurrent.futures import InterpreterPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from asgiref.sync import sync_to_async
 
 from distcron_app import current_context, job
 from distcron_app.jobs import registry
@@ -127,10 +129,16 @@ def test_a_module_level_executor_works_for_each_run_in_turn(start):
 def test_a_daemon_thread_of_an_earlier_run_stays_out_of_later_ones(start):
     requests, answers = queue.SimpleQueue(), queue.SimpleQueue()
 
-    def serve():
-        print(requests.get())
+    def say(text):
+        print(text)
         logging.getLogger("library").error("not the job's")
-        answers.put(current_context() is None)
+        return current_context()
+
+    def serve():
+        with ThreadPoolExecutor(1) as executor:
+            text = requests.get()
+            contexts = say(text), executor.submit(say, text).result()
+        answers.put(contexts == (None, None))
 
     def ask():
         requests.put("the first run's secret")
@@ -177,10 +185,16 @@ def test_a_process_is_reused_until_a_job_changes_it(start, change):
     assert run(pool, "tests.own_pid", 4).result != first
 
 
-def test_an_async_job_leaves_its_process_reusable(start):
-    async def pid():
-        return os.getpid()
+async def async_pid():
+    return await sync_to_async(os.getpid)()
 
+
+@pytest.mark.parametrize(
+    "pid",
+    [async_pid, lambda: asyncio.run(async_pid()), lambda: EXECUTOR.submit(os.getpid).result()],
+    ids=["async job", "asyncio.run", "executor"],
+)
+def test_idle_threads_leave_the_process_reusable(start, pid):
     pool = start(pid=pid)
     assert len({run(pool, "pid", pk).result for pk in range(3)}) == 1
 
@@ -235,10 +249,39 @@ def test_slots_shrink_to_the_memory_and_grow_again(start, clock, tmp_path, monke
         clock.ahead += 2
         return pool.room(SCHEDULES)
 
-    # One worker exists, and the memory of another stays free.
-    assert room_with(4.5) == 4
-    assert pool.room(TASKS) == 3
+    # One worker exists. Tasks leave another for the schedules.
+    assert (room_with(4.5), pool.room(TASKS)) == (5, 4)
     assert room_with(0) == 1
     occupy(pool, [2], tmp_path / "gate")
     assert room_with(0) == pool.room(TASKS) == 0
     assert room_with(100) == 15
+
+
+def test_a_task_on_the_only_worker_leaves_the_last_memory_to_a_schedule(
+    start, tmp_path, monkeypatch
+):
+    pool = start()
+    monkeypatch.setattr(memory_budget, "available_mb", lambda: 1.5 * pool.process_mb)
+    monkeypatch.setattr(memory_budget, "_SETTLE_SECONDS", 0)
+    occupy(pool, [1], tmp_path / "gate", f"{JOB_PREFIX}wait")
+    collect(pool, lambda _seen: all(each.is_ready for each in pool._workers))
+    assert pool.room(SCHEDULES) > pool.room(TASKS)
+
+
+@pytest.mark.tier("ci")
+def test_runs_wait_for_a_loaded_worker_while_the_code_on_disk_is_broken(request, clock, tmp_path):
+    command, loads = worker_command(from_command_line=False), tmp_path / "loads"
+    script = f'echo >> {loads}; test ! -e {tmp_path}/broken && exec "$@"'
+    pool = ProcessPool(**sized(2, 1), output_limit_bytes=1000, clock=clock)
+    pool.start_spawned(
+        command._replace(arguments=["/bin/sh", "-c", script, "-", *command.arguments])
+    )
+    request.addfinalizer(pool.kill)
+    (tmp_path / "broken").touch()
+    pool.reserve([assignment(1), assignment(2)])
+    collect(pool, lambda _seen: len(loads.read_text()) > 5)
+    assert pool.ready_runs == [1]
+    clock.ahead += 61
+    collect(pool, lambda _seen: len(pool.ready_runs) == 2)
+    (died,) = pool.begin([assignment(2)])
+    assert "failed to start" in died.cause

@@ -41,7 +41,7 @@ def test_a_limit_counts_without_the_cached_files(tmp_path, monkeypatch, membersh
     assert memory_budget.available_mb() == 76
 
 
-@pytest.mark.parametrize(("is_spawning", "room"), [(True, 2), (False, 17)])
+@pytest.mark.parametrize(("is_spawning", "room"), [(True, 3), (False, 18)])
 def test_workers_that_a_reading_does_not_show_are_subtracted(monkeypatch, is_spawning, room):
     monkeypatch.setattr(memory_budget, "resident_mb", lambda _pid: 200)
     monkeypatch.setattr(memory_budget, "available_mb", lambda: 1000)

@@ -63,7 +63,9 @@ def _follow_bystanders() -> None:
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "_thread.start_joinable_thread" and threading.current_thread() in _bystanders:
-            if isinstance(thread := getattr(arguments[0], "__self__", None), threading.Thread):
+            # The new thread executes a method of its Thread object.
+            thread = getattr(arguments[0], "__self__", None)
+            if isinstance(thread, threading.Thread):
                 _bystanders.add(thread)
 
     sys.addaudithook(hook)

@@ -183,7 +183,7 @@ def _is_idle_executor(thread: threading.Thread) -> bool:
     frame = sys._current_frames().get(thread.ident or 0)
     if frame is None or frame.f_code.co_name != "_worker":
         return False
-    return frame.f_globals["__name__"] == "concurrent.futures.thread"
+    return str(frame.f_globals["__name__"]) == "concurrent.futures.thread"
 
 
 def _process_state() -> tuple[object, ...]:

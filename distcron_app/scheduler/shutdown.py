@@ -263,12 +263,13 @@ class Shutdown:
 
     def _interrupt_jobs(self) -> int:
         """Cancel the jobs, wait for a grace period and kill the rest; return the exit code."""
+        terminated_before = self._pool.terminated_count
         self._cancel_jobs(self._pool.run_ids)
         self._requeue(self._supervisor.loading)
         deadline = self._clock.monotonic() + CANCEL_GRACE_SECONDS
         while self._pool.in_flight and self._clock.monotonic() < deadline:
             self._supervisor.handle_events(self._pool.poll(FLUSH_SECONDS))
-        all_stopped = not self._pool.in_flight
+        all_stopped = not self._pool.in_flight and self._pool.terminated_count == terminated_before
         is_written = self.abort(
             Run.Reason.SHUTDOWN, Run.State.LOST, "killed at the end of the drain period"
         )

@@ -8,7 +8,7 @@ from tests.system.next_release import NEXT_RELEASE
 
 
 def test_shutdown_keeps_the_outcomes_of_finished_jobs(cluster):
-    node = cluster.start_node("--drain-seconds", "0.5")
+    node = cluster.start_node("--drain-seconds", "0.5", "--processes=1", "--threads=4")
     for key, fail in (("passed", False), ("raised", True)):
         cluster.add(key, "block_the_exit", every=3600, isolation="own", arguments={"fail": fail})
     cluster.add("late", "finish_at_exit", every=3600)

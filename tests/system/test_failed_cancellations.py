@@ -63,7 +63,7 @@ def test_a_timeout(cluster, start_proxy, proxy_class, flags, grace):
 
 @pytest.mark.parametrize("proxy_class", [KeylessProxy, DeafProxy, OwnIdProxy])
 def test_a_forced_stop_of_a_thread(cluster, start_proxy, proxy_class):
-    node = cluster.start_node(**start_proxy(cluster, proxy_class))
+    node = cluster.start_node("--processes=1", "--threads=4", **start_proxy(cluster, proxy_class))
     words = ["cancel", str(start_statement(cluster, kill_grace_seconds=1)["id"]), "--reason", "x"]
     ctl(cluster, *words)
     cluster.pass_seconds(2)
@@ -79,7 +79,7 @@ def test_the_end_of_a_drain(make_cluster, start_proxy, proxy_class):
     node = cluster.start_node(**start_proxy(cluster, proxy_class))
     start_statement(cluster)
     node.terminate()
-    run = cluster.wait_for_run("export", state="lost")
+    run = cluster.wait_for_run("export", reason="shutdown")
     assert_result(cluster, run, is_cancelled=proxy_class is OwnIdProxy)
 
 

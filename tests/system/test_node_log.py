@@ -65,7 +65,7 @@ def test_node_and_jobs_outlive_their_log(cluster, launch, fault, log):
 
 
 def test_lines_that_an_unread_pipe_dropped_are_counted(cluster, launch):
-    node = launch("--log", "json", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    node = launch("--log=json", "--threads=2", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     cluster.add("flood", "flood_streams", **HOURLY, arguments=FLOOD)
     cluster.wait_for_run("flood", state="succeeded")
 
@@ -96,7 +96,7 @@ def test_log_file_that_was_full_reports_the_gap_and_stays_valid(cluster):
 
 
 def test_healthy_log_keeps_every_line_of_a_burst_at_exit(cluster, launch):
-    node = launch("--log", "json", stdout=subprocess.PIPE)
+    node = launch("--log=json", "--threads=2", stdout=subprocess.PIPE)
     cluster.add("burst", "flood_streams", **HOURLY, arguments={"lines": 20_000})
     wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 

@@ -207,7 +207,7 @@ def test_time_limit_drains_and_the_interrupted_run_is_alerted(make_cluster, defa
         arguments = {"gate": str(cluster.gate())}
         cluster.add("endless", "hold", every=HOUR, first=ago(5), arguments=arguments)
         node = trigger(cluster, "--time-limit", "2s", "--drain-seconds", "0", code=3)
-        assert alerts(server) == ["lost"]
+        assert alerts(server) == ["failed"]
     assert node.events("time_limit", seconds=2.0)
 
 
@@ -271,7 +271,7 @@ def test_a_run_that_a_stop_signal_interrupts_is_alerted(make_cluster, default_le
         wait_for_begin(cluster, pk)
         node.send(signal.SIGTERM)
         assert node.wait() == 3
-        assert alerts(server) == ["lost"]
+        assert alerts(server) == ["failed"]
 
 
 def test_work_that_cannot_be_claimed_does_not_keep_the_node(make_cluster, default_lease):

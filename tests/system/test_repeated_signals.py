@@ -71,7 +71,7 @@ def test_node_under_uv_drains_for_the_whole_period(cluster, signum):
     os.killpg(node.pid, signum)
 
     assert node.wait() == 3
-    assert "end of the drain" in cluster.runs("held")[0]["error"]
+    assert cluster.runs("held")[0]["reason"] == "shutdown"
 
 
 @pytest.mark.parametrize("parent", [PARENT, UV], ids=["script", "uv"])

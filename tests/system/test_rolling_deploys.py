@@ -64,7 +64,7 @@ def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster
         assert node.terminate() == 3
 
     assert {run["key"]: (run["state"], run["reason"]) for run in cluster.runs()} == {
-        "once-hold": ("lost", "shutdown"),
+        "once-hold": ("failed", "shutdown"),
         "once-cooperative": ("failed", "shutdown"),
         "again-hold": ("queued", "recovery"),
         "again-cooperative": ("queued", "recovery"),

@@ -166,8 +166,8 @@ def test_a_drain_that_is_shorter_than_the_job_cuts_it_off(cluster: Cluster) -> N
 
     assert node.terminate() == 3
     run = held_run(cluster)
-    assert (run["state"], run["reason"]) == ("lost", "shutdown")
-    assert_mentions(run["error"], "killed", "drain period")
+    assert (run["state"], run["reason"]) == ("failed", "shutdown")
+    assert_mentions(run["error"], "stopping", "SIGTERM")
     assert_stopped_cleanly(cluster, node)
 
 

@@ -267,6 +267,11 @@ class ProcessPool:
         return max(0, free - max(places, not self.in_flight))
 
     @property
+    def terminated_count(self) -> int:
+        """Return how many jobs have had to be sent SIGTERM."""
+        return self._timeouts.terminated_count
+
+    @property
     def process_mb(self) -> float:
         """Return the memory that a new worker is expected to need."""
         return self._memory.process_mb
@@ -305,8 +310,7 @@ class ProcessPool:
             worker = self._on_demand("loop" if on_loop else "shared", workload_of(assignment.job))
             self._assign(worker, assignment)
             batches.setdefault(worker, []).append(assignment)
-            if self._max_runs and worker.run_count >= self._max_runs:
-                self._recycle(worker, f"after {worker.run_count} runs")
+            self._recycle_if_worn(worker)
         for worker, batch in batches.items():
             self._send(worker, batch)
         self._start_waiting()
@@ -619,6 +623,10 @@ class ProcessPool:
         self._last_leak = event, self._clock.monotonic() + LEAK_ALERT_SECONDS
         return event
 
+    def _recycle_if_worn(self, worker: WorkerHandle) -> None:
+        if self._max_runs and worker.run_count >= self._max_runs:
+            self._recycle(worker, f"after {worker.run_count} runs")
+
     def _recycle(self, worker: WorkerHandle, cause: str) -> None:
         """Replace a worker; it finishes its current runs first."""
         worker.retire()
@@ -668,8 +676,7 @@ class ProcessPool:
             if worker.is_ready or not self.is_spawning:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 self._send(worker, [assignment])
-                if self._max_runs and worker.run_count >= self._max_runs:
-                    worker.retire()
+                self._recycle_if_worn(worker)
 
     def _may_start(self, workload: Workload) -> bool:
         return self._workers.starting_count(workload) < self._max_starting

@@ -42,6 +42,7 @@ class TimeoutEnforcer:
         self._clock = clock
         self._find_worker = find_worker
         self._send_signal = send_signal
+        self.terminated_count = 0
         # The monotonic time of each step, by run id. There are few, so they are searched linearly.
         self._deadlines: dict[int, dict[Step, float]] = {}
 
@@ -137,6 +138,7 @@ class TimeoutEnforcer:
         elif step == "evict":
             self._abort(worker, run_id)
         elif step == "terminate":
+            self.terminated_count += 1
             self._send_signal(worker.pid, signal.SIGTERM)
         else:
             worker.mark_killed()

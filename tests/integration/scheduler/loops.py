@@ -23,7 +23,7 @@ from tests.factories import make_run
 class Pool:
     """Two slots that are taken and freed by the test."""
 
-    stuck = 0
+    terminated_count = 0
     is_spawning = False
     faults = blocking_jobs = ()
     growing = None

@@ -131,7 +131,7 @@ def test_job_that_outlasts_the_drain_is_still_stopped_by_the_node(cluster):
 
     signal_all(cluster, node, "node first")
 
-    assert node.wait() == 0
+    assert node.wait() == 3
     (run,) = cluster.runs()
     assert (run["state"], run["reason"]) == ("failed", "shutdown")
 

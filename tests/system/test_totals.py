@@ -8,7 +8,7 @@ STATES = ("succeeded", "failed", "cancelled", "lost", "skipped")
 
 
 def test_totals_match_the_runs_after_a_drain(cluster: Cluster) -> None:
-    nodes = cluster.start_nodes(2, "--drain-seconds", "0.5")
+    nodes = cluster.start_nodes(2, "--drain-seconds=0.5", "--processes=1", "--threads=4")
     cluster.add("quick", "touch", every=1)
     cluster.add("repeatable", "touch", every=1, delivery="at_least_once")
     cluster.add("ledger", "write_ledger", every=1, delivery="transactional")

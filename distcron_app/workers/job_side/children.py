@@ -74,8 +74,6 @@ class ChildTracker:
 
     def has_leftovers(self) -> bool:
         """Return whether a process that any job of this worker started is still alive."""
-        if not self.may_have_leftovers():
-            return False
         roots = self._roots()
         found = bool(self._spared_sessions or self._leftovers(set())[1])
         self._searched_roots = set() if found else roots

@@ -75,13 +75,14 @@ class DedicatedWorker(Worker):
         is_clean = not (assignment.own_process or self._was_terminated or self._signalled_run)
         is_clean = is_clean and _process_state() == self._initial_state and not self._has_threads()
         outcome = self._check_descriptors(assignment, outcome)
-        if outcome.state == "succeeded":
-            # Wait for the job's threads, as a management command does. A failure is reported
-            # without waiting, because a kill during the wait would replace it with another failure.
-            if not is_clean:
-                join_threads()
-            self._spare_detached()
-        is_clean = is_clean and not self._children.has_leftovers()
+        # Wait for the job's threads, as a management command does. A failure is reported without
+        # waiting, because a kill during the wait would replace it with another failure.
+        if outcome.state == "succeeded" and not is_clean:
+            join_threads()
+        if self._children.may_have_leftovers():
+            if outcome.state == "succeeded":
+                self._spare_detached()
+            is_clean = is_clean and not self._children.has_leftovers()
         if not is_clean:
             self._events.put(["retire"])
         self._report(outcome)
@@ -89,8 +90,8 @@ class DedicatedWorker(Worker):
 
     def _has_threads(self) -> bool:
         """Return whether the job has left work in a thread that the interpreter would wait for."""
-        threads = [each for each in threading.enumerate() if not each.daemon]
-        busy = [each for each in threads if each not in self._initial_threads]
+        new = set(threading.enumerate()) - self._initial_threads
+        busy = [each for each in new if not each.daemon]
         for _round in range(_THREAD_ROUNDS):
             if not busy:
                 return False
@@ -100,7 +101,7 @@ class DedicatedWorker(Worker):
         return bool(busy)
 
     def _spare_detached(self) -> None:
-        if self._children.may_have_leftovers() and self._children.spare_detached():
+        if self._children.spare_detached():
             capture.discard_later_output()
             # The call above starts a process that discards the output. Spare that one too.
             self._children.spare_detached()

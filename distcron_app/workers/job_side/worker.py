@@ -2,7 +2,6 @@
 
 import abc
 import contextlib
-import errno
 import logging
 import math
 import os
@@ -45,8 +44,6 @@ _CUT_OFF_SECONDS = 2.0
 # The number of descriptors that must be free, because a run needs a few, for example to import a
 # module and connect to the database.
 _SPARE = 8
-# This limit keeps the checks cheap for short jobs. A failed run is always followed by a check.
-_CHECKS_PER_SECOND = 20
 
 
 class Worker(abc.ABC):
@@ -72,7 +69,6 @@ class Worker(abc.ABC):
         self._deadlines: dict[int, float] = {}
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
-        self._leaks = LeakDetector(link, self._clock)
         # The schedules that may have used up the file descriptors.
         self._leaking: list[str] = []
         self._statements = StatementCanceller(self._report_statements)
@@ -211,7 +207,7 @@ class Worker(abc.ABC):
     def _check_descriptors(self, assignment: Assignment, outcome: Outcome) -> Outcome:
         """Ask to be replaced if no descriptors are left, and add the cause to a failed outcome."""
         has_failed = outcome.state == "failed"
-        if not self._leaking and self._leaks.is_exhausted(has_failed=has_failed):
+        if not self._leaking and _lacks_descriptors():
             others = {each.schedule_key for each in self._contexts.copy().values()}
             self._leaking = sorted({assignment.schedule_key, *others})
             self._events.put(["broken", "no_descriptors", self._leaking])
@@ -291,34 +287,10 @@ def _current_run_id() -> int | None:
     return context.run_id if context else None
 
 
-class LeakDetector:
-    """Detects that the process is running out of file descriptors.
-
-    It tests for free descriptors by duplicating the socket ``link``. It takes no lock, because
-    races between threads only make the counts imprecise.
-    """
-
-    def __init__(self, link: socket.socket, clock: Clock) -> None:
-        self._link = link
-        self._clock = clock
-        self._second = 0
-        self._checks = 0
-
-    def is_exhausted(self, *, has_failed: bool) -> bool:
-        """Return whether too few descriptors are left after a run."""
-        second = int(self._clock.monotonic())
-        if second != self._second:
-            self._second, self._checks = second, 0
-        if self._checks >= _CHECKS_PER_SECOND and not has_failed:
-            return False
-        self._checks += 1
-        copies: list[int] = []
-        try:
-            while len(copies) < _SPARE:
-                copies.append(os.dup(self._link.fileno()))
-        except OSError as error:
-            return error.errno == errno.EMFILE
-        finally:
-            for copy in copies:
-                os.close(copy)
+def _lacks_descriptors() -> bool:
+    """Return whether few file descriptors are left. Each new one gets the lowest free number."""
+    try:
+        os.fstat(os.sysconf("SC_OPEN_MAX") - _SPARE)
+    except OSError, OverflowError:
         return False
+    return True

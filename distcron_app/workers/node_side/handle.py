@@ -179,7 +179,8 @@ class WorkerHandle:
         # On Windows, the death of a worker can drop its last reports, so every run may have begun.
         if IS_POSIX:
             self.untaken.update([each.run_id for each in batch])
-        self.connection.send_all([("take_by", [self.take_by]), *assignment_commands(batch)])
+        deadline = [("take_by", [self.take_by])] if self.kind == "shared" else []
+        self.connection.send_all([*deadline, *assignment_commands(batch)])
 
     @property
     def returnable_runs(self) -> list[int]:

@@ -25,7 +25,7 @@ _LIMITS = {
     SPAWNS: {"idle": 2.2, "idle_again": 2.2, "connections": 8},
 }
 # A little more than the time after which idle workers exit.
-_IDLE_SECONDS = {FORKS: 15, SPAWNS: 70}
+_IDLE_SECONDS = {FORKS: 35, SPAWNS: 70}
 _LOAD = "from django.core import checks; checks.run_checks(); print(flush=True); input()"
 _ENQUEUE = """
 from django.db import transaction

@@ -19,10 +19,10 @@ FLOOD = {"lines": 5000, "width": 10_000}
 
 @pytest.fixture
 def launch(cluster, stack):
-    """Return a function that starts a node with the given streams."""
+    """Return a function that starts a node with these streams. Jobs in threads write there."""
 
     def start(*options, stdout, stderr=subprocess.STDOUT, **env):
-        command = [sys.executable, "manage.py", "runscheduler", *options]
+        command = [sys.executable, "manage.py", "runscheduler", "--threads=2", *options]
         node = stack.enter_context(
             subprocess.Popen(command, cwd=ROOT, env=cluster.env | env, stdout=stdout, stderr=stderr)
         )
@@ -65,7 +65,7 @@ def test_node_and_jobs_outlive_their_log(cluster, launch, fault, log):
 
 
 def test_lines_that_an_unread_pipe_dropped_are_counted(cluster, launch):
-    node = launch("--log=json", "--threads=2", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    node = launch("--log=json", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     cluster.add("flood", "flood_streams", **HOURLY, arguments=FLOOD)
     cluster.wait_for_run("flood", state="succeeded")
 
@@ -96,7 +96,7 @@ def test_log_file_that_was_full_reports_the_gap_and_stays_valid(cluster):
 
 
 def test_healthy_log_keeps_every_line_of_a_burst_at_exit(cluster, launch):
-    node = launch("--log=json", "--threads=2", stdout=subprocess.PIPE)
+    node = launch("--log=json", stdout=subprocess.PIPE)
     cluster.add("burst", "flood_streams", **HOURLY, arguments={"lines": 20_000})
     wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 

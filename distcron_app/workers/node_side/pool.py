@@ -66,7 +66,7 @@ from distcron_app.workers.wire import WorkerOptions, decode_outcome
 MAX_STARTING = 4
 # How long a worker other than the spare may be idle. A spawned one is slow to replace, so it stays
 # for the schedules that are due every minute.
-IDLE_SECONDS, SPAWNED_IDLE_SECONDS = 10.0, 65.0
+IDLE_SECONDS, SPAWNED_IDLE_SECONDS = 30.0, 65.0
 # Time for a spawned worker to load the project.
 START_SECONDS = 120.0
 # While new workers cannot load the project, as during a deploy, runs wait this long for the others.

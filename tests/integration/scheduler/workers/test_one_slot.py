@@ -215,7 +215,7 @@ def test_idle_workers_exit_except_for_one(start, clock, tmp_path):
     (tmp_path / "gate").touch()
     collect(pool, lambda _seen: not pool.in_flight)
     assert all(map(is_alive, pids))
-    clock.ahead += 11
+    clock.ahead += 31
     collect(pool, lambda _seen: sum(map(is_alive, pids)) == 1)
     clock.ahead += 3600
     pool.poll(0)

@@ -359,6 +359,15 @@ def _distant_node(result: Result) -> str:
     return _table(header, rows)
 
 
+def _light_node(result: Result) -> str:
+    header = ["Default node", "Memory when idle", "Memory with a backlog", "Connections"]
+    rows = [
+        (case, f"{each['idle_again']:.1f}×", f"{each['backlog']:.1f}×", each["connections"])
+        for case, each in result["figures"].items()
+    ]
+    return _table(header, rows)
+
+
 def _failover(result: Result) -> str:
     labels = {
         "after_kill": "From SIGKILL until another node claims the schedule",
@@ -476,6 +485,7 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     },
     "lag": {"start-delay": _start_delay},
     "latency": {"latency": _distant_node},
+    "light_node": {"light-node": _light_node},
     "failover": {"failover-times": _failover, "failover": _longest_failover},
     "deploy": {
         "deploy": _deploy,

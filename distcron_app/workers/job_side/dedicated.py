@@ -32,8 +32,8 @@ from distcron_app.workers.wire import WorkerOptions, encode_outcome
 
 # Time for the main thread to handle SIGTERM before it is interrupted again.
 _NOTICE_SECONDS = 0.05
-# The waits for the threads of an ended job, which may be about to exit.
-_THREAD_WAIT_SECONDS, _THREAD_ROUNDS = 0.002, 25
+# Time for the threads of an ended job to exit, as that of async_to_sync() does by itself.
+_THREAD_EXIT_SECONDS = 0.05
 _WATCHED_SIGNALS = worker_signals.stop_signals() | signals_named(
     "SIGALRM", "SIGCHLD", "SIGPIPE", "SIGUSR1", "SIGUSR2"
 )
@@ -89,16 +89,16 @@ class DedicatedWorker(Worker):
         return is_clean
 
     def _has_threads(self) -> bool:
-        """Return whether the job has left work in a thread that the interpreter would wait for."""
-        new = set(threading.enumerate()) - self._initial_threads
-        busy = [each for each in new if not each.daemon]
-        for _round in range(_THREAD_ROUNDS):
-            if not busy:
-                return False
-            # Let a thread exit, or let an executor take a call that was just submitted.
-            busy[0].join(_THREAD_WAIT_SECONDS)
-            busy = [each for each in busy if each.is_alive() and not _is_idle_executor(each)]
-        return bool(busy)
+        """Return whether the job has left a thread that the interpreter would wait for.
+
+        An executor's idle thread counts, because it keeps the database session of its last call.
+        """
+        for thread in set(threading.enumerate()) - self._initial_threads:
+            if not thread.daemon:
+                thread.join(_THREAD_EXIT_SECONDS)
+                if thread.is_alive():
+                    return True
+        return False
 
     def _spare_detached(self) -> None:
         if self._children.spare_detached():
@@ -177,14 +177,6 @@ class DedicatedWorker(Worker):
             if stop_signal.has_reached_node():
                 return self._stoppable_run == run_id
         return True
-
-
-def _is_idle_executor(thread: threading.Thread) -> bool:
-    """Return whether a thread of a ThreadPoolExecutor, such as asgiref's, waits for a call."""
-    frame = sys._current_frames().get(thread.ident or 0)
-    if frame is None or frame.f_code.co_name != "_worker":
-        return False
-    return str(frame.f_globals["__name__"]) == "concurrent.futures.thread"
 
 
 def _process_state() -> tuple[object, ...]:

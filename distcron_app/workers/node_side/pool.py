@@ -136,7 +136,9 @@ class ProcessPool:
         self._usual_kind: WorkerKind = "shared" if threads > 1 else "dedicated"
         # How many workers to keep besides those that are busy with tasks.
         self._spares = 1
-        # Since when workers have failed to start. Another is then started only for a run.
+        # Whether the last worker to start has failed. Another is then started only for a run.
+        self._has_failed_start = False
+        # When the first worker failed to start for the runs that wait now.
         self._failing_since: float | None = None
         self._max_runs = max_runs
         self._max_memory_mb = max_memory_mb
@@ -485,7 +487,7 @@ class ProcessPool:
     # Starting and stopping
 
     def _connect(self, server: ForkServerClient | WindowsLauncher, *, is_spawning: bool) -> None:
-        self.is_spawning, self._failing_since = is_spawning, None
+        self.is_spawning, self._has_failed_start = is_spawning, False
         # More workers than cores would only slow each other down as they load the project.
         cores = os.process_cpu_count() or 1
         self._max_starting = min(MAX_STARTING, cores) if is_spawning else MAX_STARTING
@@ -558,7 +560,7 @@ class ProcessPool:
             each for each in self._workers if not each.is_retired and each.kind == self._usual_kind
         ]
         count = sum(each.workload is SCHEDULES or not each.running for each in kept)
-        while count < self._spares and self._may_start(SCHEDULES) and self._failing_since is None:
+        while count < self._spares and self._may_start(SCHEDULES) and not self._has_failed_start:
             if not self._affordable:
                 return
             self._spawn(self._usual_kind)
@@ -652,6 +654,8 @@ class ProcessPool:
             idle = self._workers.idle("dedicated")
             for workload in WORKLOADS:
                 self._find_processes(self._waiting_in(workload), workload, idle)
+        else:
+            self._failing_since = None
 
     def _find_processes(
         self, assignments: Sequence[Assignment], workload: Workload, idle: list[WorkerHandle]
@@ -687,7 +691,7 @@ class ProcessPool:
         If no worker can load the project, the run would otherwise wait forever.
         """
         now = self._clock.monotonic()
-        self._failing_since = self._failing_since or now
+        self._has_failed_start, self._failing_since = True, self._failing_since or now
         has_others = any(each.is_ready and not each.is_retired for each in self._workers)
         if has_others and now < self._failing_since + LOAD_FAILURE_SECONDS:
             return
@@ -784,7 +788,7 @@ class ProcessPool:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
                 worker.mark_ready()
-                self._failing_since = None
+                self._has_failed_start, self._failing_since = False, None
             case ["logging", run_id] if isinstance(worker, LoopHandle):
                 # The job has ended and its failure is being logged. Clear the timeout, so that
                 # waiting behind the failure logs of other runs does not trigger it.

@@ -190,13 +190,17 @@ async def async_pid():
 
 
 @pytest.mark.parametrize(
-    "pid",
-    [async_pid, lambda: asyncio.run(async_pid()), lambda: EXECUTOR.submit(os.getpid).result()],
+    ("pid", "processes"),
+    [
+        (async_pid, 1),
+        (lambda: asyncio.run(async_pid()), 3),
+        (lambda: EXECUTOR.submit(os.getpid).result(), 3),
+    ],
     ids=["async job", "asyncio.run", "executor"],
 )
-def test_idle_threads_leave_the_process_reusable(start, pid):
+def test_no_run_inherits_a_thread_with_its_database_session(start, pid, processes):
     pool = start(pid=pid)
-    assert len({run(pool, "pid", pk).result for pk in range(3)}) == 1
+    assert len({run(pool, "pid", pk).result for pk in range(3)}) == processes
 
 
 def test_a_run_with_own_isolation_gets_an_unused_process(start):
@@ -278,10 +282,14 @@ def test_runs_wait_for_a_loaded_worker_while_the_code_on_disk_is_broken(request,
     )
     request.addfinalizer(pool.kill)
     (tmp_path / "broken").touch()
-    pool.reserve([assignment(1), assignment(2)])
-    collect(pool, lambda _seen: len(loads.read_text()) > 5)
-    assert pool.ready_runs == [1]
-    clock.ahead += 61
+    for _deploy in range(2):
+        pool.withdraw([1, 2])
+        pool.poll(0)
+        loads.write_text("")
+        pool.reserve([assignment(1), assignment(2)])
+        collect(pool, lambda _seen: len(loads.read_text()) > 5)
+        assert pool.ready_runs == [1]
+        clock.ahead += 61
     collect(pool, lambda _seen: len(pool.ready_runs) == 2)
     (died,) = pool.begin([assignment(2)])
     assert "failed to start" in died.cause

@@ -51,6 +51,7 @@ from distcron_app.scheduler.runs.assignments import (
     transaction_lock_name,
 )
 from distcron_app.scheduler.session import NodeSession
+from distcron_app.workers.attempts.connections import track_all_threads
 from distcron_app.workers.attempts.runner import Outcome
 from distcron_app.workers.events import decode_event
 from distcron_app.workers.output import capture
@@ -118,6 +119,7 @@ class Consumer:
     def start(self) -> None:
         """Register the process and start its background threads. Raise DatabaseError."""
         capture.install()
+        track_all_threads()
         self._session.start()
         self._db_executor.submit(self._db_deadline.enter_context, response_deadline()).result()
         self._monitor_thread.start()

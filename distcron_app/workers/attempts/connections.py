@@ -40,8 +40,10 @@ _RECONNECT_SECONDS, _MAX_HOLDING_WAITS = 0.5, 20
 # The attempt that has last opened each connection.
 _users = weakref.WeakKeyDictionary[BaseDatabaseWrapper, JobContext | None]()
 # The connections of finished threads, each with the id of the process that opened it and the
-# context of its run.
-_abandoned: collections.deque[tuple[int, JobContext, BaseDatabaseWrapper]] = collections.deque()
+# context of its run, if the thread knew it.
+_abandoned = collections.deque[tuple[int, JobContext | None, BaseDatabaseWrapper]]()
+# Set in a process that executes jobs.
+_has_jobs = threading.Event()
 # Connections that a forked process has inherited from the parent's other threads. They are kept
 # forever, because closing or finalizing them would end the parent's sessions.
 _inherited: list[BaseDatabaseWrapper] = []
@@ -68,12 +70,18 @@ def _note_connection(connection: BaseDatabaseWrapper, **_kwargs: Any) -> None:
 connection_created.connect(_note_connection)
 
 
+def track_all_threads() -> None:
+    """Also release the connections of threads that do not know their run; see ``jobs.threads``."""
+    _has_jobs.set()
+
+
 def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
     """Make the attempts of this process share connections, whatever ``CONN_MAX_AGE`` says.
 
     They also wait if a server refuses a connection because it is full. Call this once, before any
     job thread starts, and close the result before the process exits.
     """
+    track_all_threads()
     idle = IdleSessions(clock, idle_seconds)
     if not has_private(connections, "create_connection"):
         return idle
@@ -253,7 +261,7 @@ class _ThreadConnections:
     _queue = _abandoned
 
     def __init__(self) -> None:
-        self.owners = weakref.WeakKeyDictionary[Any, tuple[int, JobContext]]()
+        self.owners = weakref.WeakKeyDictionary[Any, tuple[int, JobContext | None]]()
         # Hold a strong reference only to the latest connection of each alias, because a long-lived
         # thread may discard many.
         self.latest: dict[str, BaseDatabaseWrapper] = {}
@@ -277,7 +285,8 @@ def _track(connection: BaseDatabaseWrapper) -> None:
     own = _local.connections
     if own.latest.get(connection.alias) is connection:
         return
-    if (context := current_context()) is not None and _is_exclusive(connection):
+    context = current_context()
+    if (context or _has_jobs.is_set()) and _is_exclusive(connection):
         own.latest[connection.alias] = connection
         own.owners[connection] = (os.getpid(), context)
         # Release the connections of finished threads now instead of at the end of the run, which
@@ -300,9 +309,10 @@ def release_connections() -> None:
             pid, context, connection = _abandoned.popleft()
         except IndexError:  # another thread took the last one
             return
+        is_in_job = context is None or context.is_in_job
         if pid != os.getpid():
             _inherited.append(connection)
-        elif context.is_in_job and (hooks := hooks_of(connection)) and hooks.has_cursors:
+        elif is_in_job and (hooks := hooks_of(connection)) and hooks.has_cursors:
             # Keep the connection open while the job runs: the thread may have returned a cursor or
             # a started iterator() to it.
             _abandoned.append((pid, context, connection))

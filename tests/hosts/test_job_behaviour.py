@@ -143,7 +143,7 @@ def test_each_failure_is_one_error_record_and_one_sentry_event(host):
         ["failing", "KeyError"],
         ["failing", "KeyError"],
         ["failing-own", "KeyError"],
-        ["lost", None],
+        ["lost", "JobError"],
         ["segfault", "JobError"],
         ["timeout", "RunTimedOut"],
         ["traced-loop", "LookupError"],

@@ -9,8 +9,11 @@ from tests.integration.schedulerctl import ctl
 pytestmark = pytest.mark.django_db
 
 
-@pytest.mark.parametrize("state", ["queued", "claimed", "running"])
-def test_force_first_cancels_in_the_usual_way(state):
+@pytest.mark.parametrize(
+    ("state", "threads"), [("queued", 8), ("claimed", 8), ("running", 8), ("running", 1)]
+)
+def test_force_first_cancels_in_the_usual_way(settings, state, threads):
+    settings.DISTCRON = settings.DISTCRON | {"THREADS": threads}
     run = make_run(state=state, node=None if state == "queued" else make_node())
     words = ["cancel", str(run.pk), "--force", "--reason", "wrong month"]
 
@@ -22,7 +25,7 @@ def test_force_first_cancels_in_the_usual_way(state):
     assert answer.code == 0
     assert run.cancel_requested_at if state == "running" else run.state == "cancelled"
     assert list(AuditEntry.objects.values_list("verb", flat=True)) == ["cancel"]
-    assert ("--force" in answer.error) == (state == "running")
+    assert ("--force" in answer.error) == (state == "running" and threads > 1)
 
 
 def test_force_is_refused_with_all():

@@ -5,6 +5,7 @@ from django.db import migrations, models
 
 import distcron_app.database.instants
 import distcron_app.models.incidents
+import distcron_app.models.isolation
 
 
 class Migration(migrations.Migration):
@@ -73,7 +74,10 @@ class Migration(migrations.Migration):
                 ),
                 (
                     "reason",
-                    models.CharField(max_length=20),
+                    models.CharField(
+                        choices=distcron_app.models.isolation.IsolatedSchedule.Reason.pairs,
+                        max_length=20,
+                    ),
                 ),
                 ("crash_id", models.UUIDField(null=True)),
                 ("expires_at", distcron_app.database.instants.InstantField(null=True)),

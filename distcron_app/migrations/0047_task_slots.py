@@ -1,4 +1,4 @@
-"""Store a node's slots for tasks, and stop isolating schedules automatically."""
+"""Store a node's slots for tasks."""
 
 from django.db import migrations, models
 
@@ -18,8 +18,5 @@ class Migration(YieldingMigration):
             name="task_slots",
             field=models.PositiveIntegerField(editable=False, null=True),
         ),
-        # The table stays, because the processes of 0.10.0 read it during an upgrade.
-        migrations.SeparateDatabaseAndState(
-            state_operations=[migrations.DeleteModel(name="IsolatedSchedule")]
-        ),
+
     ]

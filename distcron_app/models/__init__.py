@@ -20,6 +20,7 @@ from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart
 from distcron_app.models.dashboard import Dashboard
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.incidents import Incident, ParallelIncident
+from distcron_app.models.isolation import IsolatedSchedule
 from distcron_app.models.maintenance import Maintenance
 from distcron_app.models.node_controls import NodePause, NodeRestart
 from distcron_app.models.nodes import Deployment, Node
@@ -66,6 +67,7 @@ __all__ = [
     "FailureSilence",
     "IdempotencyKey",
     "Incident",
+    "IsolatedSchedule",
     "JobSilence",
     "Maintenance",
     "Node",

@@ -74,9 +74,7 @@ def decode(field, stored):
 
 def assert_rows_are_intact(release):
     for label, row in release.rows:
-        # This model is gone, and its table is left as it was.
-        models_of = released_apps(release) if label == "distcron.IsolatedSchedule" else apps
-        model = models_of.get_model(label)
+        model = apps.get_model(label)
         fields = {field.column: field for field in model._meta.concrete_fields}
         instance = model._base_manager.get(pk=row[model._meta.pk.column])
         found = {column: getattr(instance, fields[column].attname) for column in row}

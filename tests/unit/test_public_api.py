@@ -13,14 +13,13 @@ from tests.compatibility import DOCUMENTED_API, RELEASES
 from tests.compatibility.api import describe_api
 
 # The lines of the snapshot that the next release withdraws. The changelog names each of them.
-WITHDRAWN = ("IsolatedSchedule", "Schedule.automatic_isolation")
+WITHDRAWN = set()
 
 
 def test_documented_names_and_signatures_still_exist():
     documented = set(DOCUMENTED_API.read_text(encoding="utf-8").splitlines())
     assert "import distcron_app.job" in documented
-    withdrawn = {line for line in documented if any(name in line for name in WITHDRAWN)}
-    assert documented - describe_api() == withdrawn
+    assert documented - describe_api() == WITHDRAWN
 
 
 def test_records_of_the_releases_are_found():

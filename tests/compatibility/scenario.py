@@ -186,6 +186,8 @@ def create_history():
     failed = str(Run.objects.get(state="failed").pk)
     ctl("silence", failed, "--until", "+2h", "--reason", "Known")
     ctl("silence", failed, "--by-job", "--until", "+3h", "--reason", "Known everywhere")
+    isolated = Schedule.objects.get(key="isolated")
+    models.IsolatedSchedule.objects.create(schedule=isolated, reason="main_thread")
     wait_until(models.Incident.objects.exclude(alerted_at=None).exists)
     wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
     Schedule.objects.get(key="deleted").delete()

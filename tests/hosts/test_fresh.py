@@ -10,10 +10,9 @@ import pytest
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.workers.node_side.pool import MAX_STARTING
 from distcron_app.workers.processes import process_children
-from distcron_app.workers.spawning import loading_limit
 
 JOBS = (Path(__file__).parent / "sources/fresh_jobs.py").read_text()
-LOADING_LIMIT = min(MAX_STARTING, loading_limit())
+LOADING_LIMIT = min(MAX_STARTING, os.process_cpu_count())
 ALERTS = """
     mailer = "django.core.mail.backends.filebased.EmailBackend"
     MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))

@@ -248,6 +248,8 @@ PARENTS = (cron("0 1 1 1 *", key="a"), cron("0 1 1 1 *", key="b"))
 
 @pytest.mark.parametrize(("before", "now"), CHANGES.values(), ids=CHANGES)
 def test_a_change_to_whether_or_when_it_runs_needs_a_sync(code, frozen_clock, before, now):
+    # Begin at half past, so that no schedule becomes due during the deploy.
+    frozen_clock.advance((30 - frozen_clock.now().minute) % 60 * 60)
     Calendar.objects.create(name="Holidays")
     deploy(code, frozen_clock, [*PARENTS, before], [*PARENTS, now])
     assert stalled() == ["backup"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.workers.node_side.pool import MAX_STARTING
+from distcron_app.workers.node_side.group import MAX_STARTING
 from distcron_app.workers.processes import process_children
 
 JOBS = (Path(__file__).parent / "sources/fresh_jobs.py").read_text()

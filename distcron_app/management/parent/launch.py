@@ -28,7 +28,7 @@ from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
 from distcron_app.platforms.releases import find_release_links
-from distcron_app.workers.node_side.pool import START_SECONDS
+from distcron_app.workers.node_side.group import START_SECONDS
 from distcron_app.workers.processes import own_age_seconds
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)

@@ -30,7 +30,7 @@ class FreshPool(ProcessPool):
     """Spawns a worker for each run, so that no run gets code loaded before it was due."""
 
     def start_spawned(self, command: Invocation) -> None:
-        self._options, self._spares = self._options._replace(is_fresh=True), 0
+        self._options, self._workers.spare_count = self._options._replace(is_fresh=True), 0
         options = self._options.to_json()
         launch = functools.partial(spawn_server, keeps_errors=True) if IS_POSIX else WindowsLauncher
         server = launch(command._replace(environment=UNBUFFERED | command.environment), options)
@@ -43,7 +43,7 @@ class FreshPool(ProcessPool):
     def room(self, workload: Workload) -> int:
         """Return how many runs have a slot, and can begin to load the project now."""
         loading = self._workers.starting_count(workload) + len(self._waiting_in(workload))
-        return min(super().room(workload), max(0, self._max_starting - loading))
+        return min(super().room(workload), max(0, self._workers.max_starting - loading))
 
     def submit(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
         super().submit(each._replace(own_process=True) for each in assignments)
@@ -52,8 +52,8 @@ class FreshPool(ProcessPool):
         self, assignments: Sequence[Assignment], workload: Workload, idle: list[WorkerHandle]
     ) -> None:
         for assignment in assignments:
-            if self._may_start(workload):
-                worker = self._spawn("dedicated", workload)
+            if self._workers.may_start(workload):
+                worker = self._workers.spawn("dedicated", workload)
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 self._send(worker, [assignment])
 
@@ -62,7 +62,7 @@ class FreshPool(ProcessPool):
         super()._unplace(run_id)
         if worker is not None:
             worker.abandon()
-            self._check_at = 0.0
+            self._workers.check_at = 0.0
 
     def _handle_message(self, worker: WorkerHandle, message: list[Any]) -> WorkerEvent | None:
         match message:

@@ -49,10 +49,6 @@ BLOCKED_SECONDS = 2.0
 # A worker with a stuck job is killed despite its other runs if it is unresponsive for this long.
 UNRESPONSIVE_SECONDS = 30.0
 
-# Once this many event loops are blocked, each job that may be blocking one runs in a separate
-# process, so that it cannot block the other loops too.
-_MAX_BLOCKED_LOOPS = 2
-
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class StopRequest:
@@ -443,43 +439,3 @@ class LoopHandle(SharedHandle):
             cause = "worker process killed because a job blocked its event loop"
             events.append(Died(others, cause))
         return events
-
-
-class WorkerList(list[WorkerHandle]):
-    """Workers in the order in which they were requested."""
-
-    def serving(self, kind: WorkerKind, workload: Workload) -> list[WorkerHandle]:
-        usable = (worker for worker in self if not (worker.is_retired or worker.is_blocked))
-        return [worker for worker in usable if worker.kind == kind and worker.workload is workload]
-
-    def idle(self, kind: WorkerKind | None = None) -> list[WorkerHandle]:
-        """Return the workers without a run, with the best choice for the next run first.
-
-        That is the ready one which has run last, so that the others can stay idle and exit.
-        """
-        idle = [
-            worker
-            for worker in self
-            if not (worker.running or worker.is_retired or worker.is_blocked)
-            and kind in (None, worker.kind)
-        ]
-        idle.sort(key=lambda worker: (worker.is_ready, worker.quiet_since), reverse=True)
-        return idle
-
-    def starting_count(self, workload: Workload) -> int:
-        return sum(not worker.is_ready and worker.workload is workload for worker in self)
-
-    def shared(self) -> list[SharedHandle]:
-        return [worker for worker in self if isinstance(worker, SharedHandle)]
-
-    def blocking_jobs(self) -> set[str]:
-        """Return the jobs that may be blocking event loops, once too many loops are blocked.
-
-        They get a separate process, or they would block one new worker after another.
-        """
-        blocked = [
-            worker for worker in self.shared() if worker.kind == "loop" and worker.is_blocked
-        ]
-        if len(blocked) < _MAX_BLOCKED_LOOPS:
-            return set()
-        return {job for worker in blocked for job in worker.suspect_jobs}

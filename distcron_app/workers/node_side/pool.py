@@ -1,4 +1,4 @@
-"""The node's pool of worker processes.
+"""The node's pool of workers: give them runs, and report how those end.
 
 One thread owns the pool, and waits only in ``poll``. Other threads may use ``wake``, ``run_ids``,
 ``announce_stop_signal``, ``cancel`` and ``kill_runs``, so that jobs can be stopped while the owner
@@ -8,8 +8,6 @@ is blocked.
 import contextlib
 import dataclasses
 import functools
-import math
-import os
 import selectors
 import signal
 import threading
@@ -21,10 +19,9 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.jobs.context import CANCELLED, LEASE_LOST, SHUTDOWN
 from distcron_app.jobs.workloads import SCHEDULES, TASKS, WORKLOADS, Workload, workload_of
-from distcron_app.platforms import SIGKILL, native
+from distcron_app.platforms import native
 from distcron_app.platforms.origin import Invocation
 from distcron_app.workers.attempts import stop_signal
-from distcron_app.workers.attempts.memory import resident_mb
 from distcron_app.workers.attempts.placement import Placement
 from distcron_app.workers.attempts.runner import Assignment, Outcome, Transact
 from distcron_app.workers.events import (
@@ -33,7 +30,6 @@ from distcron_app.workers.events import (
     Ended,
     Growing,
     PoolBroken,
-    Recycled,
     Returned,
     UnsafeToFork,
     WorkerEvent,
@@ -41,15 +37,14 @@ from distcron_app.workers.events import (
 )
 from distcron_app.workers.fork_safety.forking import open_connections
 from distcron_app.workers.fork_server.server import WorkerKind
+from distcron_app.workers.node_side.group import START_SECONDS, WorkerGroup
 from distcron_app.workers.node_side.handle import (
     TAKE_SECONDS,
     LoopHandle,
     SharedHandle,
     StopRequest,
     WorkerHandle,
-    WorkerList,
 )
-from distcron_app.workers.node_side.memory_budget import MemoryBudget
 from distcron_app.workers.node_side.server_client import (
     ForkServerClient,
     fork_server,
@@ -61,19 +56,10 @@ from distcron_app.workers.processes import ProcessTable, kill_all
 from distcron_app.workers.spawning import run_worker
 from distcron_app.workers.wire import WorkerOptions, decode_outcome
 
-# The most workers of one workload that may be starting at once, so that a burst of short jobs
-# reuses the first ones.
-MAX_STARTING = 4
-# How long a worker other than the spare may be idle. A spawned one is slow to replace, so it stays
-# for the schedules that are due every minute.
-IDLE_SECONDS, SPAWNED_IDLE_SECONDS = 30.0, 65.0
-# Time for a spawned worker to load the project.
-START_SECONDS = 120.0
 # While new workers cannot load the project, as during a deploy, runs wait this long for the others.
 LOAD_FAILURE_SECONDS = 60.0
 # A run fails once this many workers have died before they could begin it.
 MAX_FALSE_STARTS = 3
-CHECK_SECONDS = 2.0
 PROBE_SECONDS = 0.5
 # How long the node's alert names a worker that ran out of file descriptors.
 LEAK_ALERT_SECONDS = 600.0
@@ -90,10 +76,6 @@ def _synchronized[**P, T](
             return method(pool, *args, **options)
 
     return locked
-
-
-def _load(worker: WorkerHandle) -> int:
-    return len(worker.running)
 
 
 @dataclasses.dataclass(slots=True)
@@ -130,39 +112,33 @@ class ProcessPool:
             transact=transact,
             relays_log=relays_log,
         )
-        self._processes = processes
-        self._threads = threads
-        self._loops = loops
-        self._usual_kind: WorkerKind = "shared" if threads > 1 else "dedicated"
-        # How many workers to keep besides those that are busy with tasks.
-        self._spares = 1
-        # Whether the last worker to start has failed. Another is then started only for a run.
-        self._has_failed_start = False
         # When the first worker failed to start for the runs that wait now.
         self._failing_since: float | None = None
-        self._max_runs = max_runs
-        self._max_memory_mb = max_memory_mb
         self._clock = clock or Clock()
         self._mutex = threading.RLock()
-        self._workers = WorkerList()
+        self._workers = WorkerGroup(
+            processes=processes,
+            threads=threads,
+            loops=loops,
+            max_runs=max_runs,
+            max_memory_mb=max_memory_mb,
+            clock=self._clock,
+            report=lambda event: self._pending_events.append(event),
+        )
         self._worker_by_run: dict[int, WorkerHandle] = {}
         # The submitted runs that wait for a process to themselves, by id.
         self._waiting: dict[int, Assignment] = {}
         self._pending_events: list[WorkerEvent] = []
-        # Whether each new worker has to load the project.
-        self.is_spawning = False
         # The runs passed to reserve(), by id. They may already have a worker, but are not sent to
         # it until begin().
         self._reserved: dict[int, _Reservation] = {}
         # The events of reserved runs that were cancelled, or whose worker could not load the
         # project.
         self._early_ends: dict[int, WorkerEvent] = {}
-        self._check_at = 0.0
         self._probe_at = 0.0
         self._last_leak: tuple[Broken, float] | None = None
         # Whether a worker that ``kill()`` has stopped could not cancel its SQL statements.
         self.may_have_left_statement = False
-        self._has_stop_signal = False
         # Busy workers that died of SIGTERM, each with a deadline. If the node gets a stop signal by
         # then, the exit counts as part of its shutdown instead of as a crash.
         self._terminated: dict[WorkerHandle, float] = {}
@@ -193,6 +169,11 @@ class ProcessPool:
         except BaseException:
             self.kill()
             raise
+
+    @property
+    def is_spawning(self) -> bool:
+        """Return whether each new worker has to load the project."""
+        return self._workers.is_spawning
 
     @property
     def run_ids(self) -> list[int]:
@@ -249,22 +230,19 @@ class ProcessPool:
 
     def room(self, workload: Workload) -> int:
         """Return how many more runs can begin at once."""
-        free = self._processes[workload] * self._threads - self.taken_slots(workload)
+        free = self._workers.slot_count(workload) - self.taken_slots(workload)
         return max(0, free - self.slots_without_memory(workload, free))
 
     def slots_without_memory(self, workload: Workload, free: int) -> int:
         """Return how many of the workload's ``free`` slots lack a worker and memory for one."""
-        new_count = self._affordable
+        new_count = self._workers.affordable_count
         if self.taken_slots(SCHEDULES):
             new_count = max(0, new_count - 1)  # Leave some memory for the running jobs.
         elif workload is TASKS:
             new_count -= 1  # Leave a worker for the schedules.
-        places = self._threads * new_count - len(self._waiting)
+        places = self._options.threads * new_count - len(self._waiting)
         if places < free:
-            for worker in self._workers:
-                is_usable = worker.workload is workload or not worker.running
-                if is_usable and worker.kind == self._usual_kind and not worker.is_retired:
-                    places += self._threads - len(worker.running)
+            places += self._workers.free_slot_count(workload)
         # An idle node tries one run in any case, or it might never run anything.
         return max(0, free - max(places, not self.in_flight))
 
@@ -276,7 +254,7 @@ class ProcessPool:
     @property
     def process_mb(self) -> float:
         """Return the memory that a new worker is expected to need."""
-        return self._memory.process_mb
+        return self._workers.memory.process_mb
 
     @_synchronized
     def warm_up(self, task_count: int) -> bool:
@@ -284,13 +262,7 @@ class ProcessPool:
 
         Forked workers need no time. Those that stay unused exit like any idle worker.
         """
-        if self.is_spawning and not self._options.is_fresh:
-            self._spares = 1 + min(math.ceil(task_count / self._threads), self._processes[TASKS])
-            self._keep_spares()
-            if not all(worker.is_ready for worker in self._workers):
-                return False
-            self._spares = 1
-        return True
+        return not self.is_spawning or self._options.is_fresh or self._workers.warm_up(task_count)
 
     def wake(self) -> None:
         """Interrupt a waiting ``poll``. Safe from any thread and from signal handlers."""
@@ -309,10 +281,11 @@ class ProcessPool:
             if not on_loop and (self._runs_alone(assignment) or assignment.job in blocking):
                 self._waiting[assignment.run_id] = assignment
                 continue
-            worker = self._on_demand("loop" if on_loop else "shared", workload_of(assignment.job))
+            kind: WorkerKind = "loop" if on_loop else "shared"
+            worker = self._workers.on_demand(kind, workload_of(assignment.job))
             self._assign(worker, assignment)
             batches.setdefault(worker, []).append(assignment)
-            self._recycle_if_worn(worker)
+            self._workers.recycle_if_worn(worker)
         for worker, batch in batches.items():
             self._send(worker, batch)
         self._start_waiting()
@@ -362,7 +335,7 @@ class ProcessPool:
     @_synchronized
     def release_idle_workers(self) -> None:
         """Let the workers without runs exit, and replace none. Submit no more runs after this."""
-        self._spares = 0
+        self._workers.spare_count = 0
         for worker in self._workers:
             if not (worker.running or self._waiting):
                 worker.retire()
@@ -374,7 +347,7 @@ class ProcessPool:
         A process manager may signal every process of the node. From now on, a worker takes a
         SIGTERM to itself or its programs as part of the node's drain.
         """
-        self._has_stop_signal, self._spares = True, 0
+        self._workers.has_stop_signal, self._workers.spare_count = True, 0
         for worker in self._workers:
             worker.connection.send("drain")
 
@@ -433,7 +406,7 @@ class ProcessPool:
             self._timeouts.hasten(run_id)
         elif worker is not None and worker.kind == "shared" and run_id not in worker.stops:
             if not worker.is_retired:
-                self._recycle(worker, f"to stop run {run_id}")
+                self._workers.recycle(worker, f"to stop run {run_id}")
             self._timeouts.force(worker, run_id, StopRequest(reason, cause))
 
     @_synchronized
@@ -487,11 +460,6 @@ class ProcessPool:
     # Starting and stopping
 
     def _connect(self, server: ForkServerClient | WindowsLauncher, *, is_spawning: bool) -> None:
-        self.is_spawning, self._has_failed_start = is_spawning, False
-        # More workers than cores would only slow each other down as they load the project.
-        cores = os.process_cpu_count() or 1
-        self._max_starting = min(MAX_STARTING, cores) if is_spawning else MAX_STARTING
-        self._memory = MemoryBudget(self._clock, is_spawning=is_spawning)
         self._server = server
         self._timeouts = TimeoutEnforcer(
             self._clock, find_worker=self._worker_by_run.get, send_signal=self._server.send_signal
@@ -500,8 +468,9 @@ class ProcessPool:
         self._selector.register(self._server, selectors.EVENT_READ)
         self._wakeup = native.Wakeup()
         self._selector.register(self._wakeup, selectors.EVENT_READ)
+        self._workers.connect(server, self._selector, is_spawning=is_spawning)
         if not self._options.is_fresh:
-            self._spawn(self._usual_kind)
+            self._workers.spawn(self._workers.usual_kind)
 
     def _disconnect(self) -> list[Returned]:
         """Kill the remaining workers, and return the runs that they had not begun."""
@@ -523,7 +492,7 @@ class ProcessPool:
 
     def _stop_workers(self, seconds: float) -> list[WorkerEvent]:
         events: list[WorkerEvent] = []
-        self._spares = 0
+        self._workers.spare_count = 0
         for worker in self._workers:
             worker.retire()
             if worker.running and worker.outcome is None:
@@ -533,71 +502,6 @@ class ProcessPool:
             while self._workers and (remaining := deadline - self._clock.monotonic()) > 0:
                 events += self._poll_once(remaining)[0]
         return events + [Ended(worker.outcome) for worker in self._workers if worker.outcome]
-
-    def _spawn(self, kind: WorkerKind, workload: Workload = SCHEDULES) -> WorkerHandle:
-        sock, ready_by = self._server.spawn(kind), self._clock.monotonic() + START_SECONDS
-        handle_class = {"loop": LoopHandle, "shared": SharedHandle}.get(kind, WorkerHandle)
-        worker = handle_class(
-            kind,
-            sock,
-            selector=self._selector,
-            clock=self._clock,
-            ready_by=ready_by,
-            workload=workload,
-        )
-        self._workers.append(worker)
-        if self._has_stop_signal:
-            worker.connection.send("drain")
-        return worker
-
-    @property
-    def _affordable(self) -> int:
-        return self._memory.room([worker.ready_at for worker in self._workers])
-
-    def _keep_spares(self) -> None:
-        """Have a worker that is not busy with tasks, so that no schedule waits for one to load."""
-        kept = [
-            each for each in self._workers if not each.is_retired and each.kind == self._usual_kind
-        ]
-        count = sum(each.workload is SCHEDULES or not each.running for each in kept)
-        while count < self._spares and self._may_start(SCHEDULES) and not self._has_failed_start:
-            if not self._affordable:
-                return
-            self._spawn(self._usual_kind)
-            count += 1
-
-    def _on_demand(self, kind: WorkerKind, workload: Workload) -> WorkerHandle:
-        """Return a worker with several slots: an idle or new one, or else the least busy."""
-        busy = [worker for worker in self._workers.serving(kind, workload) if worker.running]
-        if len(busy) < (self._loops if kind == "loop" else self._processes[workload]):
-            for worker in self._workers.idle(kind):
-                return worker
-            if not busy or self._affordable:
-                return self._spawn(kind, workload)
-        return min(busy, key=_load)
-
-    def _check_workers(self) -> None:
-        """Stop workers that are idle, use too much memory or hang on start or exit."""
-        now = self._clock.monotonic()
-        if now < self._check_at:
-            return
-        self._check_at = now + CHECK_SECONDS
-        spares = self._workers.idle(self._usual_kind)[: self._spares]
-        idle_seconds = SPAWNED_IDLE_SECONDS if self.is_spawning else IDLE_SECONDS
-        for worker in self._workers.idle():
-            if worker.is_ready and worker not in spares and now - worker.quiet_since > idle_seconds:
-                worker.retire()
-        for worker in self._workers:
-            if worker.is_hung and worker.pid:
-                self._server.send_signal(worker.pid, SIGKILL)
-        if self._max_memory_mb:
-            for worker in self._workers:
-                # A worker without runs so far is as small as its replacement would be.
-                if worker.pid and worker.run_count and not worker.is_retired:
-                    used = resident_mb(worker.pid) or 0
-                    if used > self._max_memory_mb:
-                        self._recycle(worker, f"at {used:.0f} MB")
-        self._keep_spares()
 
     def _probe_workers(self) -> list[WorkerEvent]:
         now = self._clock.monotonic()
@@ -620,25 +524,16 @@ class ProcessPool:
     def _handle_leak(self, worker: WorkerHandle, schedules: list[str]) -> Broken | None:
         if worker.is_retired:
             return None
-        self._recycle(worker, "out of file descriptors")
+        self._workers.recycle(worker, "out of file descriptors")
         event = Broken(worker.pid, "no_descriptors", tuple(schedules))
         self._last_leak = event, self._clock.monotonic() + LEAK_ALERT_SECONDS
         return event
-
-    def _recycle_if_worn(self, worker: WorkerHandle) -> None:
-        if self._max_runs and worker.run_count >= self._max_runs:
-            self._recycle(worker, f"after {worker.run_count} runs")
-
-    def _recycle(self, worker: WorkerHandle, cause: str) -> None:
-        """Replace a worker; it finishes its current runs first."""
-        worker.retire()
-        self._pending_events.append(Recycled(worker.pid, worker.run_count, cause))
 
     # Assigning runs
 
     def _runs_alone(self, assignment: Assignment) -> bool:
         return (
-            self._threads == 1
+            self._options.threads == 1
             or assignment.own_process
             or assignment.dedicated_process
             # A timeout may have to be enforced by a kill, and a thread cannot be killed.
@@ -670,20 +565,17 @@ class ProcessPool:
             if worker := next(usable, None):
                 idle.remove(worker)
                 worker.workload = workload
-            elif self._may_start(workload):
-                if not self._affordable and (unsuitable := self._workers.idle()):
+            elif self._workers.may_start(workload):
+                if not self._workers.affordable_count and (unsuitable := self._workers.idle()):
                     unsuitable[-1].retire()
                     idle[:] = [each for each in idle if not each.is_retired]
-                worker = self._spawn("dedicated", workload)
+                worker = self._workers.spawn("dedicated", workload)
             else:
                 return
             if worker.is_ready or not self.is_spawning:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 self._send(worker, [assignment])
-                self._recycle_if_worn(worker)
-
-    def _may_start(self, workload: Workload) -> bool:
-        return self._workers.starting_count(workload) < self._max_starting
+                self._workers.recycle_if_worn(worker)
 
     def _handle_failed_start(self, worker: WorkerHandle) -> None:
         """Give one waiting run to a worker that failed to load the project, so that it fails too.
@@ -691,7 +583,7 @@ class ProcessPool:
         If no worker can load the project, the run would otherwise wait forever.
         """
         now = self._clock.monotonic()
-        self._has_failed_start, self._failing_since = True, self._failing_since or now
+        self._workers.has_failed_start, self._failing_since = True, self._failing_since or now
         has_others = any(each.is_ready and not each.is_retired for each in self._workers)
         if has_others and now < self._failing_since + LOAD_FAILURE_SECONDS:
             return
@@ -735,7 +627,7 @@ class ProcessPool:
 
     def _poll_once(self, seconds: float) -> tuple[list[WorkerEvent], bool]:
         """Return the events of one wait, and False if it timed out or ``wake`` ended it."""
-        self._check_workers()
+        self._workers.check()
         events, self._pending_events = self._pending_events, []
         timeout = 0.0 if events else min(seconds, self._timeouts.wait_seconds)
         if self._terminated:
@@ -788,7 +680,7 @@ class ProcessPool:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
                 worker.mark_ready()
-                self._has_failed_start, self._failing_since = False, None
+                self._workers.has_failed_start, self._failing_since = False, None
             case ["logging", run_id] if isinstance(worker, LoopHandle):
                 # The job has ended and its failure is being logged. Clear the timeout, so that
                 # waiting behind the failure logs of other runs does not trigger it.
@@ -816,7 +708,7 @@ class ProcessPool:
             ended = worker.ended(outcome)
             job = worker.running[outcome.run_id].job if outcome.run_id in worker.running else ""
             self._release(worker, outcome.run_id)
-            if job and worker.growth and not self._max_memory_mb:
+            if job and worker.growth and not self._workers.max_memory_mb:
                 now = self._clock.monotonic()
                 self._pending_events += worker.growth.note_end(job, worker.running, now)
             return ended
@@ -880,7 +772,7 @@ class ProcessPool:
     def _settle_terminated(self) -> list[WorkerEvent]:
         events: list[WorkerEvent] = []
         for worker, deadline in list(self._terminated.items()):
-            if self._has_stop_signal:
+            if self._workers.has_stop_signal:
                 events += worker.shutdown_events()
             elif self._clock.monotonic() >= deadline:
                 events += worker.exit_events(-signal.SIGTERM)

@@ -75,13 +75,13 @@ def test_a_project_that_always_crashes_fails_the_run_after_a_few_loads(start, tm
 
 
 def test_a_project_that_hangs_fails_the_run(start, monkeypatch):
-    monkeypatch.setattr("distcron_app.workers.node_side.pool.START_SECONDS", 0.0)
-    monkeypatch.setattr("distcron_app.workers.node_side.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.workers.node_side.group.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.workers.node_side.group.CHECK_SECONDS", 0.05)
     assert "took too long" in end_of(start("import signal; signal.pause()")).cause
 
 
 def test_cancelling_does_not_wait_for_the_project_to_load(start, monkeypatch):
-    monkeypatch.setattr("distcron_app.workers.node_side.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.workers.node_side.group.CHECK_SECONDS", 0.05)
     pool = start("import signal; signal.pause()")
     pool.cancel({1: "enough"}, reason="cancelled")
     assert "not started" in end_of(pool).outcome.error

@@ -57,7 +57,7 @@ def test_other_kinds_of_worker_return_their_runs_too(make_pool, kind):
     collect(pool, lambda seen: seen and pool.placement(1).pid)
     os.kill(pool.placement(1).pid, signal.SIGKILL)
     assert deaths(collect(pool, deaths)) == [(1,)]
-    worker = pool._spawn(kind)
+    worker = pool._workers.spawn(kind)
     collect(pool, lambda _seen: worker.pid and worker.is_ready)
     freeze(worker.pid)
     submit([run._replace(run_id=2)])

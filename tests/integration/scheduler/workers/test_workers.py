@@ -211,7 +211,7 @@ def test_worker_exit_may_be_reported_before_its_socket_is_read(
 def test_a_pool_whose_template_left_requests_unread_is_broken(pool: ProcessPool) -> None:
     collect(pool, lambda _: all(worker.pid and worker.is_ready for worker in pool._workers))
     os.kill(pool._server.pid, signal.SIGSTOP)
-    pool._spawn("shared")
+    pool._workers.spawn("shared")
     os.kill(pool._server.pid, signal.SIGKILL)
     with pytest.raises(PoolBroken):
         collect(pool, lambda _: False)
@@ -791,8 +791,8 @@ def test_killing_a_shared_worker_ends_its_statements(pool, how):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
-    monkeypatch.setattr("distcron_app.workers.node_side.pool.START_SECONDS", 0.0)
-    monkeypatch.setattr("distcron_app.workers.node_side.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.workers.node_side.group.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.workers.node_side.group.CHECK_SECONDS", 0.05)
     pool = ProcessPool(**sized(1, 1), output_limit_bytes=1000)
     pool._connect(spawn_server(Invocation(program, dict(os.environ)), None), is_spawning=True)
     try:

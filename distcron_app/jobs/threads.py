@@ -9,7 +9,7 @@ import functools
 import sys
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from typing import Any
 
@@ -17,6 +17,12 @@ from typing import Any
 _attempts: list[Context] = []
 # The threads that belong to no attempt.
 _bystanders = weakref.WeakSet[threading.Thread]()
+# The audit events for a new process.
+PROCESS_EVENTS = frozenset(
+    {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
+)
+# Called before a thread that belongs to no attempt starts a process, once an attempt has left one.
+before_stray_process: list[Callable[[], None]] = []
 
 
 @contextlib.contextmanager
@@ -59,7 +65,7 @@ def _new_daemons() -> list[threading.Thread]:
 
 @functools.cache
 def _follow_bystanders() -> None:
-    """Keep the threads that a bystander starts out of attempts too, with their output."""
+    """Keep the threads and processes that a bystander starts out of attempts too."""
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "_thread.start_joinable_thread" and threading.current_thread() in _bystanders:
@@ -67,5 +73,8 @@ def _follow_bystanders() -> None:
             thread = getattr(arguments[0], "__self__", None)
             if isinstance(thread, threading.Thread):
                 _bystanders.add(thread)
+        elif event in PROCESS_EVENTS and threading.current_thread() in _bystanders:
+            for callback in before_stray_process:
+                callback()
 
     sys.addaudithook(hook)

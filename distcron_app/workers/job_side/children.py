@@ -13,6 +13,7 @@ from collections.abc import Collection, Container
 from distcron_app.clock import Clock
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.leftovers import DETACH_SECONDS, kill_note
+from distcron_app.jobs.threads import PROCESS_EVENTS
 from distcron_app.workers.attempts.runner import Outcome
 from distcron_app.workers.fork_server.detached_processes import SpareRequests
 from distcron_app.workers.output.capture import clean_text
@@ -24,8 +25,6 @@ from distcron_app.workers.processes import (
     session_of,
     thread_children,
 )
-
-_EVENTS = frozenset({"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"})
 
 
 class ChildTracker:
@@ -49,7 +48,11 @@ class ChildTracker:
         self.ignore_existing()
 
         def hook(event: str, args: object) -> None:
-            if event in _EVENTS and (job := current_context()) and job.run_id in self._active:
+            if (
+                event in PROCESS_EVENTS
+                and (job := current_context())
+                and job.run_id in self._active
+            ):
                 self._threads.setdefault(job.run_id, set()).add(threading.get_native_id())
 
         sys.addaudithook(hook)

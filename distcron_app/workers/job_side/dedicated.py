@@ -19,6 +19,7 @@ from types import FrameType
 from typing import Any
 
 from distcron_app.jobs.context import LEASE_LOST, JobContext
+from distcron_app.jobs.threads import before_stray_process
 from distcron_app.platforms import signals_named
 from distcron_app.runtime.lazy import resolve
 from distcron_app.workers import worker_signals
@@ -57,6 +58,7 @@ class DedicatedWorker(Worker):
         self._children.ignore_existing()
         with worker_signals.blocked():
             capture.capture_descriptors()
+            before_stray_process.append(self._on_stray_process)
             threading.Thread(target=self._read_commands, name="read", daemon=True).start()
             threading.Thread(target=self._repeat_sigterm, name="signals", daemon=True).start()
         self._initial_state, self._initial_threads = _process_state(), set(threading.enumerate())
@@ -87,6 +89,11 @@ class DedicatedWorker(Worker):
             self._events.put(["retire"])
         self._report(outcome)
         return is_clean
+
+    def _on_stray_process(self) -> None:
+        """Keep the output of an earlier run's program, which shares the pipe, out of later runs."""
+        capture.share_descriptors()
+        self._events.put(["retire"])
 
     def _has_threads(self) -> bool:
         """Return whether the job has left a thread that the interpreter would wait for.

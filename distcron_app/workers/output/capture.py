@@ -231,6 +231,13 @@ def drain() -> None:
         _descriptors.drain()
 
 
+def share_descriptors() -> None:
+    """From now on, send what is written to descriptors 1 and 2 to the node's log, not to a run."""
+    if _descriptors is not None:
+        _descriptors.drain()
+        _descriptors.is_shared = True
+
+
 def discard_later_output() -> None:
     """Discard what is written to the captured descriptors after this process exits.
 

@@ -2,11 +2,13 @@
 
 import asyncio
 import dataclasses
+import functools
 import locale
 import logging
 import os
 import queue
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -148,6 +150,26 @@ def test_a_daemon_thread_of_an_earlier_run_stays_out_of_later_ones(start):
     run(pool, "leave")
     outcome = run(pool, "ask", 2)
     assert (outcome.result, outcome.output, outcome.logged_error_count) == (True, "", 0)
+
+
+@pytest.mark.parametrize("execute", [os.system, functools.partial(subprocess.call, shell=True)])
+def test_a_program_of_an_earlier_runs_thread_stays_out_of_later_runs(start, execute):
+    commands, exit_codes = queue.SimpleQueue(), queue.SimpleQueue()
+
+    def leave():
+        thread = threading.Thread(target=lambda: exit_codes.put(execute(commands.get())))
+        thread.daemon = True
+        thread.start()
+
+    def ask():
+        execute("echo before")
+        commands.put("echo the secret of the first run")
+        print("exit code", exit_codes.get())
+
+    pool = start(leave=leave, ask=ask, echo=lambda: execute("echo own"))
+    run(pool, "leave")
+    assert run(pool, "ask", 2).output == "before\nexit code 0\n"
+    assert run(pool, "echo", 3).output == "own\n"
 
 
 def test_a_run_ends_with_its_last_thread(start, tmp_path):

@@ -138,7 +138,7 @@ def host(make_module_host, redis):
     host.create_schedules(**SCHEDULES)
     options = ("-Q", "reports", "--concurrency=1", "--without-mingle", "--without-gossip")
     host.spawn("celery", "-A", "mysite", "worker", *options)
-    host.start_node("--processes=8")
+    host.start_node("--processes=1")  # Both runs at the barrier need the same event loop.
 
     def finished():
         runs = {run["key"]: run for run in host.runs() if run["state"] in ("succeeded", "failed")}

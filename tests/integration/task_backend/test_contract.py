@@ -2,10 +2,12 @@
 
 import dataclasses
 import json
+import logging
 import math
 import sys
 import uuid
 from datetime import UTC, datetime, timedelta
+from logging.handlers import BufferingHandler
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -14,6 +16,7 @@ from django.tasks import exceptions, signals
 from django.tasks.exceptions import InvalidTask
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
+from django.utils.log import RequireDebugTrue
 
 from distcron_app import lifecycle
 from distcron_app.errors import RunStopped
@@ -389,3 +392,30 @@ def test_a_waiting_call_gets_a_context_if_the_current_code_takes_one(had_context
     (run,) = run_due()
     assert run.state == "succeeded"
     assert current.get_result(stored[CALL]["id"]).task.takes_context is not had_context
+
+
+@pytest.mark.parametrize(
+    ("level", "filters", "debug", "statuses"),
+    [
+        (logging.INFO, [], False, ["RUNNING", "SUCCESSFUL", "RUNNING", "FAILED"]),
+        (logging.INFO, [RequireDebugTrue()], True, ["RUNNING", "SUCCESSFUL", "RUNNING", "FAILED"]),
+        (logging.ERROR, [], False, ["FAILED"]),
+    ],
+)
+def test_handlers_get_djangos_records(settings, monkeypatch, level, filters, debug, statuses):
+    settings.DEBUG, handler = debug, BufferingHandler(100)
+    handler.level, handler.filters = level, filters
+    monkeypatch.setattr(logging.getLogger("django"), "handlers", [handler])
+    monkeypatch.setattr(logging.getLogger("django"), "propagate", False)
+    finished(tasks.add.enqueue(1))
+    finished(tasks.fail.enqueue())
+    assert [each.args[-1] for each in handler.buffer if each.name == "django.tasks"] == statuses
+
+
+def test_a_signal_that_nothing_hears_is_not_sent(monkeypatch):
+    monkeypatch.setattr(logging.getLogger("django"), "propagate", False)
+    sent = []
+    for name in ("task_started", "task_finished"):
+        monkeypatch.setattr(getattr(signals, name), "send_robust", lambda *_, **kw: sent.append(kw))
+    assert finished(tasks.add.enqueue(1)).return_value == 2
+    assert sent == []

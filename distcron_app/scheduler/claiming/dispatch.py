@@ -497,7 +497,7 @@ class Dispatcher:
         for row, request in requests.items():
             if row.is_exclusive and row.pk in self._succession.planned:
                 requests[row] = first[request.name]  # A successor inherits the lock with the place.
-            else:
+            elif request.name:
                 wanted.append((request, row.pk))
         acquired = self._acquire(wanted)
         tokens: dict[QueuedRun, str] = {}

@@ -17,6 +17,7 @@ from datetime import datetime
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
+from distcron_app.jobs.workloads import workload_of_trigger
 from distcron_app.locks.base import Lease, LockInfo, new_owner_token
 from distcron_app.locks.levels import Level
 from distcron_app.queries.cluster.retired_nodes import finishing_locks
@@ -87,7 +88,10 @@ class LockGate:
         except ConfigurationError as error:
             self.unavailable[row.lock_level] = error.problem
             return None
-        return Grant(level, row.lock_name, new_owner_token(), is_exclusive=row.is_exclusive)
+        # Only the claim decides who gets a call without a limit, so its own lock would add nothing.
+        is_free = row.active_limit is None and workload_of_trigger(row.trigger).has_calls
+        name = "" if is_free and not level.is_strict else row.lock_name
+        return Grant(level, name, new_owner_token(), is_exclusive=row.is_exclusive)
 
     def acquire(self, requests: Iterable[Grant]) -> dict[str, Grant]:
         """Try to acquire the locks, in one call per level. Return those won, by owner token."""
@@ -113,12 +117,13 @@ class LockGate:
     def may_bypass(self, request: Grant, late_seconds: float) -> bool:
         """Return True if a run may be claimed although its lock was not acquired.
 
-        That is never so at a strict level. At other levels, it is so if the backend is unavailable,
-        if the run is so late that the lock must be stuck, or if the lock belongs to another
-        database.
+        That is never so at a strict level. At other levels, it is so if the run needs no lock, if
+        the backend is unavailable, if the run is so late that the lock must be stuck, or if the
+        lock belongs to another database.
         """
         return not request.level.is_strict and (
-            request.level.name in self.unavailable
+            not request.name
+            or request.level.name in self.unavailable
             or late_seconds > self._stuck_seconds
             or self.refused.is_foreign(request)
         )

@@ -26,7 +26,7 @@ class Grant(NamedTuple):
 
     ``lease`` is None until the lock is acquired. It stays None if the lock was bypassed because it
     was stuck or its backend was unavailable. An exclusive lock guards a whole schedule or
-    concurrency key; any other guards one scheduled time.
+    concurrency key; any other guards one scheduled time. A run that needs no lock has no ``name``.
     """
 
     level: Level
@@ -146,7 +146,8 @@ class LeaseRegistry:
             current = {run_id: entry for run_id, entry in self._entries.items() if not entry.lost}
         by_level: dict[str, dict[int, _RunLock]] = {}
         for run_id, entry in current.items():
-            by_level.setdefault(entry.grant.level.name, {})[run_id] = entry
+            if entry.grant.name:
+                by_level.setdefault(entry.grant.level.name, {})[run_id] = entry
         lost: dict[int, str] = {}
         for batch in by_level.values():
             sent_at = self._clock.monotonic()

@@ -21,7 +21,7 @@ from tests import sample_tasks as tasks
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.manual_retries import queue_retry
-from tests.integration.scheduler.members import CONFIG
+from tests.integration.scheduler.members import CONFIG, CountingBackend, Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 
@@ -121,3 +121,15 @@ def test_start_deadlines_apply_beside_tasks():
     schedules.run_now(make_schedule(start_deadline_seconds=60).key)
     Run.objects.update(due_at=timezone.now() - timedelta(hours=1))
     assert lifecycle.expire() == 1
+
+
+@pytest.mark.parametrize(("max_active", "calls"), [(None, set()), (2, {"acquire", "renew"})])
+def test_only_a_call_with_a_limit_takes_a_lock(use_tasks, max_active, calls):
+    use_tasks({"*": {"max_active": max_active}} if max_active else {})
+    tasks.add.enqueue(1)
+    backend = CountingBackend()
+    first, second = Member(backend), Member(backend)
+
+    assert len(first.dispatcher.claim_queued(first.row.pk, 8).runs) == 1
+    assert second.dispatcher.claim_queued(second.row.pk, 8).runs == ()
+    assert (first.leases.renew(), set(backend.calls)) == ({}, calls)

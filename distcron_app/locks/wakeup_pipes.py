@@ -31,11 +31,13 @@ _NODE_ID = re.compile(r"([0-9a-f]{32})-")
 # The minimum time between wake-ups. A burst of changes wakes the node only once in this time,
 # because each wake-up makes it query the database.
 _PAUSE_SECONDS = 0.1
-_TASK_PAUSE_SECONDS = 0.02
+TASK_PAUSE_SECONDS = 0.02
 _CAPACITY = 65_536
 # The wake-up messages. After ANY_CHANGE, a node also sweeps, which is too much for each new task.
 ANY_CHANGE = b"1"
 NEW_TASK = b"t"
+# What a server's listener gets first, once no later message can be missed.
+SUBSCRIBED = b""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,7 +167,7 @@ class PipeListener:
                         self._stopping.wait(_PAUSE_SECONDS)
                     else:
                         self._on_task()
-                        self._stopping.wait(_TASK_PAUSE_SECONDS)
+                        self._stopping.wait(TASK_PAUSE_SECONDS)
 
 
 def _directory() -> str:

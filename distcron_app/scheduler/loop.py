@@ -21,7 +21,7 @@ from distcron_app.database.compiled import ExistsBatch
 from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.jobs.background_validation import validating_in_background
-from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import Claimed, node_controls
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.locks.wakeup_pipes import PipeListener
@@ -144,7 +144,7 @@ class Scheduler:
         self._copy.examine()
         self._heartbeat.update_stats(alert=self._copy.problem)
         self._register()
-        listener = WakeupListener(self._on_wakeup, self._on_new_task)
+        listener = WakeupListener(self._on_wakeup, self._on_new_task if TASKS.is_used else None)
         listener.start()
         self._open_pipe()
         try:

@@ -331,13 +331,13 @@ def href(allowed: bool, url: str, query: str = "") -> str:
 @register.simple_tag(takes_context=True)
 def runs_href(context: Mapping[str, Any], **filters: Any) -> str:
     """Return an ``href`` to the filtered run list if the user may view runs."""
-    return href(True, runs_url(**filters)) if context["can"].view_run else ""
+    return href(True, runs_url(**filters)) if context["can"]["view_run"] else ""
 
 
 @register.simple_tag(takes_context=True)
 def page_href(context: Mapping[str, Any], name: str, *args: Any) -> str:
     """Return an ``href`` for the details of a run, which the admin may show without a dashboard."""
-    return href(True, page_url(name, *args)) if context["can"].view_run else ""
+    return href(True, page_url(name, *args)) if context["can"]["view_run"] else ""
 
 
 @register.simple_tag(takes_context=True)

@@ -1,6 +1,5 @@
 """The dashboard's details of a run, an attempt and a node, for their pages in the admin."""
 
-import dataclasses
 from typing import Any
 
 from django.http import HttpRequest
@@ -36,8 +35,7 @@ def render(request: HttpRequest, row: Run | Attempt | Node, *, has_links: bool) 
         context["version"] = distcron_app.__version__
     if not has_links:
         # Each link and button depends on a permission, and only this one leads to neither.
-        denied = dict.fromkeys(dataclasses.asdict(context["can"]).keys() - {"view_output"}, False)
-        can = dataclasses.replace(context["can"], **denied)
+        can = {"view_output": context["can"]["view_output"]}
         context |= {"can": can, "can_retry": False, "can_run": False}
     return render_to_string("admin/distcron/_details.html", context, request)
 

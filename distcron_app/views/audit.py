@@ -1,14 +1,12 @@
 """The audit log page."""
 
 from collections.abc import Sequence
-from datetime import tzinfo
 from typing import Any
 
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.filters import AuditFilters
 from distcron_app.lifecycle.audit import existing
 from distcron_app.models import AuditEntry
-from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.scheduling.changes import read_changes
 from distcron_app.views.filtered import PagedList
 
@@ -27,23 +25,18 @@ class AuditPage(PagedList):
     permission = "view_auditentry"
     section = "audit"
     template = "distcron_app/audit.html"
-    region = "distcron_app/_audit.html"
     poll_seconds = 0
 
     def filters(self) -> AuditFilters:
-        return AuditFilters(self.request.GET, zone=self._zone)
+        return AuditFilters(self.request.GET, zone=self.tz)
 
     def annotate_rows(self, rows: Sequence[AuditEntry]) -> list[tuple[AuditEntry, str, list[Any]]]:
         """Return ``(entry, object URL, changed fields)`` for each entry."""
-        tz, changes, urls = self._zone, read_changes(rows), self._object_urls(rows)
+        tz, changes, urls = self.tz, read_changes(rows), self._object_urls(rows)
         return [
             (entry, urls.get(entry.pk, ""), changes[entry.pk].differences(tz, entry.fields_type))
             for entry in rows
         ]
-
-    @property
-    def _zone(self) -> tzinfo:
-        return zone_or_default(self.display.zone)
 
     def _object_urls(self, rows: Sequence[AuditEntry]) -> dict[int, str]:
         """Return the URL of each entry's object, if it exists and the user may view it."""

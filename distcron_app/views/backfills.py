@@ -21,7 +21,6 @@ class BackfillsPage(Page):
     permission = "view_run"
     section = "schedules"
     template = "distcron_app/backfills.html"
-    region = "distcron_app/_backfills.html"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         schedule = schedule_or_404(kwargs["schedule_id"])
@@ -39,7 +38,6 @@ class BackfillPage(Page):
     permission = "view_run"
     section = "schedules"
     template = "distcron_app/backfill.html"
-    region = "distcron_app/_backfill.html"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         backfill = backfill_or_404(kwargs["backfill_id"])

@@ -17,18 +17,17 @@ from distcron_app.views.charting import timeline as timeline_chart
 from distcron_app.views.charting.heatmap import Day
 from distcron_app.views.charting.labels import outcome_text, period_text
 from distcron_app.views.filtered import FilteredPage
-from distcron_app.views.page import SLOW_POLL_SECONDS, SingleZonePage
+from distcron_app.views.page import SLOW_POLL_SECONDS, Page
 
 _WEEKS = 53
 
 
-class TimelinePage(SingleZonePage):
+class TimelinePage(Page):
     """Runs on a time axis, per node or per schedule."""
 
     permission = "view_run"
     section = "timeline"
     template = "distcron_app/timeline.html"
-    region = "distcron_app/_timeline.html"
     poll_seconds = SLOW_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
@@ -100,7 +99,6 @@ class HeatmapPage(FilteredPage):
     permission = "view_run"
     section = "calendar"
     template = "distcron_app/heatmap.html"
-    region = "distcron_app/_heatmap.html"
     poll_seconds = 0
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

@@ -24,7 +24,6 @@ class FailuresPage(Page):
     permission = "view_run"
     section = "failures"
     template = "distcron_app/failures.html"
-    region = "distcron_app/_failures.html"
     poll_seconds = 2 * DEFAULT_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

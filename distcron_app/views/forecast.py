@@ -16,7 +16,7 @@ from distcron_app.queries.scheduling import forecast
 from distcron_app.queries.scheduling.forecast import Agenda, Entry, PlannedRuns
 from distcron_app.views.charting.forecast import MINUTE_COLUMNS, hour_rows, load_chart
 from distcron_app.views.charting.labels import period_text
-from distcron_app.views.page import SingleZonePage
+from distcron_app.views.page import Page
 
 # Rows per page. By default, a period with more runs than this is grouped by job.
 _PAGE_SIZE = 50
@@ -26,13 +26,12 @@ _DURATION_SAMPLE = 12  # schedules sampled to estimate the delay at a peak
 _DST_LOOKAHEAD = timedelta(days=14)
 
 
-class ForecastPage(SingleZonePage):
+class ForecastPage(Page):
     """The expected runs, peaks and DST changes ahead, and a list of the runs in any period."""
 
     permission = "view_schedule"
     section = "forecast"
     template = "distcron_app/forecast.html"
-    region = "distcron_app/_forecast.html"
     poll_seconds = 60
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

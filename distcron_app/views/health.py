@@ -46,7 +46,6 @@ class HealthPage(Page):
     permission = "view_dashboard"
     section = "health"
     template = "distcron_app/health.html"
-    region = "distcron_app/_health.html"
     poll_seconds = _CACHE_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

@@ -7,7 +7,6 @@ from typing import Any
 from distcron_app.clock import Clock
 from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle.history import totals
-from distcron_app.models.zones import zone_or_default
 from distcron_app.operations.permissions import VIEW_LOCK
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.locks.report import possibly_stuck_locks
@@ -25,10 +24,9 @@ class LatencyPage(Page):
     permission = "view_dashboard"
     section = "latency"
     template = "distcron_app/latency.html"
-    region = "distcron_app/_latency.html"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        chart = last_hour.delay_chart(self.membership, zone_or_default(self.display.zone))
+        chart = last_hour.delay_chart(self.membership, self.tz)
         p99_ms = totals.sum_totals(chart.minutes).lag_p99_ms
         locks = self._read_locks()
         levels = locks.levels if locks else ()

@@ -71,7 +71,6 @@ class LocksPage(Page):
     permission = "view_lock"
     section = "locks"
     template = "distcron_app/locks.html"
-    region = "distcron_app/_locks.html"
     poll_seconds = FAST_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

@@ -51,7 +51,6 @@ class NodesPage(Page):
     permission = "view_node"
     section = "nodes"
     template = "distcron_app/nodes.html"
-    region = "distcron_app/_nodes.html"
     survives_outage = True
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

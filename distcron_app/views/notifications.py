@@ -13,7 +13,6 @@ class NotificationsPage(PagedList):
     permission = "view_schedule"
     section = "notifications"
     template = "distcron_app/notifications.html"
-    region = "distcron_app/_notifications.html"
     poll_seconds = SLOW_POLL_SECONDS
 
     def filters(self) -> NotificationFilters:

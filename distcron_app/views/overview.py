@@ -6,7 +6,6 @@ from typing import Any
 
 from distcron_app.errors import ConfigurationError
 from distcron_app.models import Run
-from distcron_app.models.zones import zone_or_default
 from distcron_app.operations.permissions import VIEW_LOCK
 from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.queries.locks.report import possibly_stuck_locks
@@ -25,7 +24,6 @@ class OverviewPage(Page):
     permission = "view_dashboard"
     section = "overview"
     template = "distcron_app/overview.html"
-    region = "distcron_app/_overview.html"
     survives_outage = True
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
@@ -41,7 +39,7 @@ class OverviewPage(Page):
             "alive": members.alive_count,
             "known": members.alive_count + len(members.silent),
             "old_code": find_old_code(members),
-            "chart": last_hour.runs_chart(members, zone_or_default(self.display.zone)),
+            "chart": last_hour.runs_chart(members, self.tz),
         }
 
     def _read_locks(self, claimed: Sequence[Run], now: datetime) -> LockReport:

@@ -4,7 +4,6 @@ Each page has one region that changes. ``?fragment=live`` returns only that regi
 polling gets a 304 while nothing changes.
 """
 
-import dataclasses
 import functools
 import hashlib
 import logging
@@ -57,6 +56,28 @@ DATABASE_AWAY = (OperationalError, InterfaceError)
 # has the same marker.
 _REGION_BREAK = "<!--dc-break-->"
 
+# Templates read these as ``can.view_run``, to show links and buttons. Views enforce their own.
+_SHOWN_PERMISSIONS = (
+    "view_dashboard",
+    "view_schedule",
+    "view_run",
+    "view_node",
+    "view_lock",
+    "view_output",
+    "add_schedule",
+    "change_schedule",
+    "delete_schedule",
+    "run_schedule",
+    "backfill_schedule",
+    "pause_schedule",
+    "cancel_run",
+    "silence_failure",
+    "force_release_lock",
+    "drain_node",
+    "change_maintenance",
+    "view_auditentry",
+)
+
 type _ViewFunction = Callable[..., HttpResponseBase]
 
 
@@ -81,47 +102,16 @@ def unavailable() -> HttpResponse:
     return HttpResponse(render_to_string("distcron_app/unavailable.html"), status=503)
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Permissions:
-    """The user's permissions, for showing links and buttons. Views enforce their own."""
-
-    view_dashboard: bool
-    view_schedule: bool
-    view_run: bool
-    view_node: bool
-    view_lock: bool
-    view_output: bool
-    add_schedule: bool
-    change_schedule: bool
-    delete_schedule: bool
-    run_schedule: bool
-    backfill_schedule: bool
-    pause_schedule: bool
-    cancel_run: bool
-    silence_failure: bool
-    force_release_lock: bool
-    drain_node: bool
-    change_maintenance: bool
-    view_auditentry: bool
-
-    @classmethod
-    def of(cls, user: Any) -> Permissions:
-        names = [field.name for field in dataclasses.fields(cls)]
-        return cls(**{name: user.has_perm(f"distcron.{name}") for name in names})
-
-
 @method_decorator(strict_headers, name="dispatch")
 class Page(View):
     """A page that requires ``permission``.
 
-    ``region`` is the template of the auto-refreshed part. ``section`` is the route name of the
-    navigation tab that the page belongs to.
+    ``section`` is the route name of the navigation tab that the page belongs to.
     """
 
     permission: ClassVar[str]
     section: ClassVar[str] = ""
     template: ClassVar[str]
-    region: ClassVar[str] = ""
     poll_seconds: float = DEFAULT_POLL_SECONDS
     # Whether to show the session's last rendered copy of this page during a database outage.
     survives_outage: ClassVar[bool] = False
@@ -163,15 +153,19 @@ class Page(View):
         html = render_to_string(self.region, context, request)
         if self.survives_outage and status == 200:
             outage_cache.store(request, html, base)
-        etag = _etag(html)
         if self.is_poll:
-            return self._fragment(html, etag, status)
+            return self.render_fragment(html, status)
         live, _break, live_rest = map(SafeString, html.partition(_REGION_BREAK))
         context |= {"live": live, "live_rest": live_rest}
-        context |= {"etag": etag, "poll": self._poll_url(context)}
+        context |= {"etag": _etag(html), "poll": self._poll_url(context)}
         context["poll_seconds"] = self.display.seconds(self.poll_seconds) if status == 200 else 0
         context["is_final"] = not self.poll_seconds
         return render(request, self.template, context, status=status)
+
+    @property
+    def region(self) -> str:
+        """Return the template of the auto-refreshed part: ``_runs.html`` for ``runs.html``."""
+        return self.template.replace("distcron_app/", "distcron_app/_")
 
     @property
     def is_poll(self) -> bool:
@@ -187,11 +181,12 @@ class Page(View):
 
     def base_context(self) -> dict[str, Any]:
         """Return the context shared by all pages."""
+        has_perm = self.request.user.has_perm
         return {
             "membership": self.membership,
             "now": self.membership.now,
             "display": self.display,
-            "can": Permissions.of(self.request.user),
+            "can": {name: has_perm(f"distcron.{name}") for name in _SHOWN_PERMISSIONS},
             "admin_sites": access.usable_admin_sites(self.request),
             "return_url": self._return_url(),
             **navigation_context(self.request.user, self.section),
@@ -200,6 +195,11 @@ class Page(View):
     @functools.cached_property
     def display(self) -> Display:
         return Display.of(self.request)
+
+    @property
+    def tz(self) -> tzinfo:
+        """Return the user's display zone, or else the project's."""
+        return zone_or_default(self.display.zone)
 
     @functools.cached_property
     def membership(self) -> Membership:
@@ -229,9 +229,15 @@ class Page(View):
             "distcron_app/forbidden.html", {"permission": permission}, status=403
         )
 
-    def render_fragment(self, html: str) -> HttpResponseBase:
+    def render_fragment(self, html: str, status: int = 200) -> HttpResponseBase:
         """Return an HTML fragment, or 304 if the client's ETag matches."""
-        return self._fragment(html, _etag(html), 200)
+        response = HttpResponse(html, status=status, headers={"ETag": _etag(html)})
+        # Django leaves a response with an error status as it is.
+        response = (
+            get_conditional_response(self.request, response["ETag"], None, response) or response
+        )
+        response["X-Distcron-Poll"] = str(self.display.seconds(self.poll_seconds))
+        return response
 
     def _authorize_and_dispatch(
         self, request: HttpRequest, *args: Any, **kwargs: Any
@@ -288,24 +294,6 @@ class Page(View):
         for name, value in context.get("poll_params", {}).items():
             query[name] = str(value)
         return f"{self.request.path}?{query.urlencode()}"
-
-    def _fragment(self, html: str, etag: str, status: int) -> HttpResponseBase:
-        region = HttpResponse(html, status=status)
-        region["ETag"] = etag
-        response: HttpResponseBase | None = region
-        if status == 200:
-            response = get_conditional_response(self.request, etag=etag, response=region)
-        response = response or region
-        response["X-Distcron-Poll"] = str(self.display.seconds(self.poll_seconds))
-        return response
-
-
-class SingleZonePage(Page):
-    """A page that shows all times in the user's display zone, or else the project's."""
-
-    @property
-    def tz(self) -> tzinfo:
-        return zone_or_default(self.display.zone)
 
 
 def _etag(html: str) -> str:

@@ -14,7 +14,6 @@ class QueuePage(Page):
     permission = "view_dashboard"
     section = "queue"
     template = "distcron_app/queue.html"
-    region = "distcron_app/_queue.html"
     survives_outage = True
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

@@ -62,7 +62,6 @@ class RunsPage(FilteredPage):
     permission = "view_run"
     section = "runs"
     template = "distcron_app/runs.html"
-    region = "distcron_app/_runs.html"
     schedule_parameter = "schedule_id"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
@@ -179,7 +178,6 @@ class RunPage(Page):
     permission = "view_run"
     section = "runs"
     template = "distcron_app/run.html"
-    region = "distcron_app/_run.html"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         has_log = not self.is_poll and self.request.user.has_perm(VIEW_OUTPUT)

@@ -138,7 +138,6 @@ class SchedulesPage(Page):
     permission = "view_schedule"
     section = "schedules"
     template = "distcron_app/schedules.html"
-    region = "distcron_app/_schedules.html"
     poll_seconds = SLOW_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
@@ -190,7 +189,6 @@ class SchedulePage(Page):
     permission = "view_schedule"
     section = "schedules"
     template = "distcron_app/schedule.html"
-    region = "distcron_app/_schedule.html"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         schedule = schedule_or_404(kwargs["schedule_id"])

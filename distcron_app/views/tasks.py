@@ -17,7 +17,6 @@ class TasksPage(Page):
     permission = "view_schedule"
     section = "tasks"
     template = "distcron_app/tasks.html"
-    region = "distcron_app/_tasks.html"
     poll_seconds = _POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from django.utils.functional import classproperty
 from distcron_app.admin import base
 from distcron_app.clock import utc_now
 from distcron_app.models import Calendar, CalendarEntry
+from distcron_app.views.routing import query_with
 lazy from distcron_app.forms.calendars import EntryForm
 
 if TYPE_CHECKING:
@@ -22,7 +23,6 @@ else:
 
 # Keep a page well below Django's default limit of 1,000 inputs per form. Each row has six inputs.
 PAGE_SIZE = 40
-_OFFSET = "days"
 _NUMBER = re.compile(r"[0-9]{1,18}")
 _ID_FIELD = re.compile(r"entries-[0-9]+-id")
 # Order by the last day, so that a range in progress counts as upcoming.
@@ -59,7 +59,7 @@ class DayPage:
     @classmethod
     def of(cls, request: HttpRequest, calendar: Calendar) -> DayPage:
         """Return the page at the offset in ``?days=``, or else the page of the upcoming entries."""
-        total, requested = calendar.entries.count(), request.GET.get(_OFFSET, "")
+        total, requested = calendar.entries.count(), request.GET.get("days", "")
         if total <= PAGE_SIZE:
             return cls(request, calendar, 0, total)
         past = calendar.entries.filter(last__lt=calendar.day_of(utc_now()))
@@ -89,9 +89,7 @@ class DayPage:
         return links
 
     def _url(self, offset: int) -> str:
-        query = self.request.GET.copy()
-        query[_OFFSET] = str(offset)
-        return f"?{query.urlencode()}#days"
+        return f"?{query_with(self.request.GET, days=offset)}#days"
 
 
 def entries_of_request(request: HttpRequest, calendar: Calendar) -> QuerySet[CalendarEntry]:

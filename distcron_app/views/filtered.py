@@ -8,7 +8,7 @@ API therefore share one query string, which survives a rename.
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
 from django.utils.html import format_html_join
@@ -26,6 +26,7 @@ from distcron_app.queries.scheduling.schedule_names import looks_like_id, with_i
 from distcron_app.queries.scheduling.schedule_search import search_schedules
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page
+from distcron_app.views.routing import query_with
 
 _MAX_CANDIDATES = 10
 _MAX_NAME_LENGTH = 200
@@ -44,7 +45,7 @@ class FilteredPage(Page):
             response = HttpResponseRedirect("?")
             # Set the header directly, because HttpResponseRedirect() rejects the very long URL that
             # a long search produces.
-            response["Location"] = self._url_with(changes)
+            response["Location"] = f"?{self._query_with(**changes)}"
             return response
         return super().get(request, **kwargs)
 
@@ -85,17 +86,18 @@ class FilteredPage(Page):
     def _selecting(self, schedule_id: int) -> dict[str, str]:
         return {"schedule": "", self.schedule_parameter: str(schedule_id)}
 
-    def _url_with(self, changes: dict[str, str]) -> str:
-        query = dict(self.request.GET.lists()) | {name: [each] for name, each in changes.items()}
-        pairs = [(name, each) for name, values in query.items() for each in values if each]
-        return f"?{urlencode(pairs)}"
+    def _query_with(self, **changes: str) -> str:
+        """Return the query string with these changes, without blank values to keep it short."""
+        return urlencode(parse_qsl(query_with(self.request.GET, **changes)))
 
     def _candidates(self, text: str) -> list[tuple[str, str, str]]:
         """Return the name, key and filter URL of each schedule found by a search for ``text``."""
         if not self.request.user.has_perm("distcron.view_schedule"):
             return []
         rows = search_schedules(text).values_list("name", "key", "pk")[:_MAX_CANDIDATES]
-        return [(name, key, self._url_with(self._selecting(pk))) for name, key, pk in rows]
+        return [
+            (name, key, f"?{self._query_with(**self._selecting(pk))}") for name, key, pk in rows
+        ]
 
     def _visible_name(self, schedule_id: int) -> str:
         may = self.request.user.has_perm
@@ -159,13 +161,10 @@ class PagedList(FilteredPage):
             rows = rows.filter(pk__lt=before)
         fetched = list(rows[: _ROWS_PER_PAGE + 1])
         page = fetched[:_ROWS_PER_PAGE]
-        query = self.request.GET.copy()
-        for name in ("before", "fragment"):
-            query.pop(name, None)
         return {
             "form": form,
             "rows": self.annotate_rows(page),
             "older": page[-1].pk if len(fetched) > len(page) else None,
             "is_first": not before,
-            "query": query.urlencode(),
+            "query": query_with(self.request.GET, before=(), fragment=()),
         }

@@ -17,6 +17,7 @@ from django.http import HttpRequest
 
 from distcron_app.clock import Clock
 from distcron_app.text.language import site_language
+from distcron_app.views.routing import query_with
 
 # Snapshots expire, because older data is of little use. The user may also have signed out through
 # another web process, which cannot clear this process's snapshots.
@@ -82,9 +83,7 @@ def _key(request: HttpRequest) -> tuple[str, ...] | None:
     session = _session_hash(request)
     if not session:
         return None
-    query = request.GET.copy()
-    query.pop("fragment", None)
-    return session, request.path, query.urlencode(), site_language()
+    return session, request.path, query_with(request.GET, fragment=()), site_language()
 
 
 def _session_hash(request: HttpRequest) -> str:

@@ -38,6 +38,7 @@ from distcron_app.views.database_busy import busy_page
 from distcron_app.views.display import Display
 from distcron_app.views.navigation import navigation_context
 from distcron_app.views.pending_migration import migration_page
+from distcron_app.views.routing import query_with
 
 logger = logging.getLogger("distcron.views")
 
@@ -283,17 +284,12 @@ class Page(View):
 
     def _return_url(self) -> str:
         """Return the URL of the full page, even during a poll."""
-        query = self.request.GET.copy()
-        query.pop("fragment", None)
-        path = escape_uri_path(self.request.path)
-        return f"{path}?{query.urlencode()}" if query else path
+        query = query_with(self.request.GET, fragment=())
+        return f"{escape_uri_path(self.request.path)}?{query}".removesuffix("?")
 
     def _poll_url(self, context: dict[str, Any]) -> str:
-        query = self.request.GET.copy()
-        query["fragment"] = "live"
-        for name, value in context.get("poll_params", {}).items():
-            query[name] = str(value)
-        return f"{self.request.path}?{query.urlencode()}"
+        query = query_with(self.request.GET, fragment="live", **context.get("poll_params", {}))
+        return f"{self.request.path}?{query}"
 
 
 def _etag(html: str) -> str:

@@ -1,10 +1,12 @@
-"""URL patterns that import their view when a request first matches them."""
+"""URL patterns that import their view when a request first matches them, and query strings."""
 
 import functools
 from collections.abc import Callable
 from types import FunctionType
 from typing import Any
+from urllib.parse import urlencode
 
+from django.http import QueryDict
 from django.urls import ResolverMatch, URLPattern, path
 from django.utils.module_loading import import_string
 
@@ -64,3 +66,8 @@ def decorated(pattern: URLPattern, decorator: Callable[[_View], _View]) -> URLPa
     if isinstance(view, lazy.Deferred):
         return DeferredPattern(pattern, lambda: decorator(lazy.resolve(view)), pattern.lookup_str)
     return URLPattern(pattern.pattern, decorator(view), pattern.default_args, pattern.name)
+
+
+def query_with(query: QueryDict, **changes: object) -> str:
+    """Return the query string with some parameters replaced. An empty tuple removes one."""
+    return urlencode(dict(query.lists()) | changes, doseq=True, encoding=query.encoding)

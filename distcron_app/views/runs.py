@@ -4,7 +4,6 @@ import dataclasses
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
-from urllib.parse import urlencode
 
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
@@ -78,11 +77,12 @@ class RunsPage(FilteredPage):
         is_followed = is_first and not is_oldest_first
         if top is None and is_followed:
             top = page.rows[0].pk if page.rows else 0
+        counts_new = top is not None and "top" in self.request.GET
         return {
             "form": form,
             "page": page,
             "is_oldest_first": is_oldest_first,
-            "new_count": form.search().count_newer(top) if self._is_poll(top) else 0,
+            "new_count": form.search().count_newer(top) if counts_new else 0,
             "poll_params": {"top": top} if is_followed else {},
             "query": self._filter_query(),
             "other_order": self._filter_query(sort="" if is_oldest_first else "oldest"),
@@ -122,19 +122,8 @@ class RunsPage(FilteredPage):
             "has_more_schedules": len(matches) > _MAX_SCHEDULES,
         }
 
-    def _is_poll(self, top: int | None) -> bool:
-        return top is not None and "top" in self.request.GET
-
     def _filter_query(self, **changed: str) -> str:
-        query = self.request.GET.copy()
-        for name in ("before", "after", "top", "fragment"):
-            query.pop(name, None)
-        for name, value in changed.items():
-            query[name] = value
-        # Drop empty fields to keep the URL short.
-        return urlencode(
-            [(name, each) for name, values in query.lists() for each in values if each]
-        )
+        return self._query_with(before="", after="", top="", fragment="", **changed)
 
 
 def _bulk_actions(form: RunListFilters) -> dict[str, bool]:

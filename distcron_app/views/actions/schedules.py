@@ -46,6 +46,7 @@ from distcron_app.views.actions.results import (
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.navigation import navigation_context
 from distcron_app.views.page import add_message
+from distcron_app.views.routing import query_with
 
 
 def selected_schedules(query: QueryDict) -> ScheduleQuerySet:
@@ -303,9 +304,7 @@ class ResumeSchedules(BatchActionView):
         }
 
     def _url_with_reason(self, reason: str) -> str:
-        query = self.request.GET.copy()
-        query["pause_reason"] = reason
-        return f"?{query.urlencode()}" if reason else ""
+        return reason and f"?{query_with(self.request.GET, pause_reason=reason)}"
 
 
 class DeleteSchedule(BatchActionView):

@@ -32,6 +32,7 @@ from distcron_app.views.api.validation import (
     wrong_types,
 )
 from distcron_app.views.cache import clear_caches
+from distcron_app.views.routing import query_with
 
 _KEY = "idempotency_key"
 _WRITE_METHODS = ("POST", "PUT", "PATCH", "DELETE")
@@ -149,10 +150,8 @@ class Endpoint(PublicEndpoint):
 
     def url_with(self, **changed: int) -> str:
         """Return the request's absolute URL with some query parameters replaced."""
-        query = self.request.GET.copy()
-        for name, value in changed.items():
-            query[name] = str(value)
-        return self.request.build_absolute_uri(f"{self.request.path}?{query.urlencode()}")
+        query = query_with(self.request.GET, **changed)
+        return self.request.build_absolute_uri(f"{self.request.path}?{query}")
 
     def valid_options(
         self, make_form: Callable[..., ActionForm], schedules: Sequence[Schedule]

@@ -63,11 +63,6 @@ class QueryCache[T]:
         finally:
             self._lock.release()
 
-    def renew(self, *args: Any, changed: int = 0) -> CacheEntry[T]:
-        """Reload the entry regardless of its age."""
-        self.clear()
-        return self.get(*args, changed=changed)
-
     def clear(self) -> None:
         self._entries.clear()
 

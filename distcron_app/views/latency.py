@@ -5,14 +5,12 @@ import functools
 from typing import Any
 
 from distcron_app.clock import Clock
-from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle.history import totals
-from distcron_app.operations.permissions import VIEW_LOCK
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.locks.report import possibly_stuck_locks
-from distcron_app.queries.locks.types import LockReport
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.charting import last_hour
+from distcron_app.views.lookups import visible_locks
 from distcron_app.views.page import Page
 
 _locks = QueryCache(possibly_stuck_locks, 10)
@@ -28,7 +26,7 @@ class LatencyPage(Page):
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         chart = last_hour.delay_chart(self.membership, self.tz)
         p99_ms = totals.sum_totals(chart.minutes).lag_p99_ms
-        locks = self._read_locks()
+        locks = visible_locks(self.request, lambda: _locks.get((), self.membership.now).value)
         levels = locks.levels if locks else ()
         return {
             "chart": chart,
@@ -47,14 +45,6 @@ class LatencyPage(Page):
         members = read_membership()
         self.database_ms = (clock.monotonic() - started) * 1000
         return members
-
-    def _read_locks(self) -> LockReport | None:
-        if not self.request.user.has_perm(VIEW_LOCK):
-            return None
-        try:
-            return _locks.get((), self.membership.now).value
-        except ConfigurationError:
-            return None  # Ignore invalid settings here; the locks page shows the error.
 
 
 def _latency_bucket(milliseconds: float | None) -> int | None:

@@ -35,25 +35,18 @@ class _LevelSnapshot:
     locks: tuple[HeldLock, ...]
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class _Locks:
-    """The locks held now, and the last known locks of each lock level that is unavailable."""
-
-    held: LockReport
-    earlier: tuple[_LevelSnapshot, ...]
-
-
 _last_snapshots: dict[str, _LevelSnapshot] = {}
 
 
-def _read_locks(now: datetime) -> _Locks:
+def _read_locks(now: datetime) -> tuple[LockReport, list[_LevelSnapshot]]:
+    """Return the locks held now, and the last known locks of each unavailable lock level."""
     held = held_locks(now)
     for level in held.levels:
         if level.answers:
             locks = tuple(lock for lock in held.locks if lock.level == level.name)
             _last_snapshots[level.name] = _LevelSnapshot(name=level.name, at=now, locks=locks)
     earlier = (_last_snapshots.get(level.name) for level in held.unknown)
-    return _Locks(held=held, earlier=tuple(each for each in earlier if each is not None))
+    return held, list(filter(None, earlier))
 
 
 def _check_servers() -> list[Finding]:
@@ -74,17 +67,16 @@ class LocksPage(Page):
     poll_seconds = FAST_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
+        if not self.is_poll:
+            _locks.clear()  # A page load reads fresh data; polls share the cache.
         try:
-            # A page load reads fresh data; polls share the cache.
-            read, members = _locks.get if self.is_poll else _locks.renew, self.membership
-            current = read(members.now, changed=members.changed).value
+            held, earlier = _locks.get(self.membership.now, changed=self.membership.changed).value
             findings = _servers.get().value
         except ConfigurationError as error:
             return {"problem": str(error)}
-        held = current.held
         return {
             "held": held,
-            "earlier": current.earlier,
+            "earlier": earlier,
             "findings": findings,
             "locks": held.locks[:_LOCKS_SHOWN],
             "hidden_count": max(0, len(held.locks) - _LOCKS_SHOWN),

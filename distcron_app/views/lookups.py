@@ -1,11 +1,16 @@
 """Object lookups for views, with explanatory 404 messages."""
 
+from collections.abc import Callable
+
 from django.http import Http404, HttpRequest
 from django.utils.translation import gettext as _
 
+from distcron_app.errors import ConfigurationError
 from distcron_app.models import Backfill, Run, Schedule
+from distcron_app.operations.permissions import VIEW_LOCK
 from distcron_app.queries.history.attempts import attempt_output
 from distcron_app.queries.history.run_search import with_schedule_and_node
+from distcron_app.queries.locks.types import LockReport
 
 
 def schedule_or_404(schedule_id: int) -> Schedule:
@@ -54,3 +59,11 @@ def requested_output(request: HttpRequest, run_id: int) -> tuple[Run, str]:
         raise Http404(_("The attempt must be a whole number, starting at 1.")) from error
     except LookupError as error:
         raise Http404(str(error)) from error
+
+
+def visible_locks(request: HttpRequest, read: Callable[[], LockReport]) -> LockReport | None:
+    """Return the report from ``read``, or None if the user may not view locks."""
+    try:
+        return read() if request.user.has_perm(VIEW_LOCK) else None
+    except ConfigurationError:
+        return None  # Ignore invalid settings here; the locks page shows the error.

@@ -8,7 +8,6 @@ from typing import Any
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from distcron_app.errors import ConfigurationError
 from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sending.sent_tasks import SentTask
@@ -17,7 +16,7 @@ from distcron_app.jobs.workloads import TASKS, has_left_code
 from distcron_app.lifecycle import audit
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.operations import actions
-from distcron_app.operations.permissions import VIEW_LOCK, VIEW_OUTPUT
+from distcron_app.operations.permissions import VIEW_OUTPUT
 from distcron_app.queries.history import failures
 from distcron_app.queries.history.attempts import masked_checkpoint
 from distcron_app.queries.history.reruns import find_rerun, is_same_call
@@ -44,7 +43,7 @@ from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.charting.run_line import run_line
 from distcron_app.views.exports import MAX_EXPORT_ROWS
 from distcron_app.views.filtered import FilteredPage
-from distcron_app.views.lookups import requested_output, run_not_found, zone_name
+from distcron_app.views.lookups import requested_output, run_not_found, visible_locks, zone_name
 from distcron_app.views.page import Page
 from distcron_app.views.run_log import log_context, run_poll_seconds
 
@@ -219,17 +218,13 @@ class RunPage(Page):
 
     def _lock_report(self, run: Run) -> LockReport | None:
         """Return an active run's lock status, if the user may view locks."""
-        can_view = self.request.user.has_perm(VIEW_LOCK)
-        if run.state not in Run.ACTIVE_STATES or run.schedule is None or not can_view:
+        if run.state not in Run.ACTIVE_STATES or run.schedule is None:
             return None
         if run.schedule.active_limit != 1:
             return None  # runs that may overlap do not hold their schedule's lock
         if run.is_dispatched or (run.node_id is None and SentTask.from_result(run.result)):
             return None  # The run was sent to Celery, and holds no lock until a worker starts it.
-        try:
-            return lock_for_run(run, self.membership.now)
-        except ConfigurationError:
-            return None  # Ignore invalid settings here; the locks page shows the error.
+        return visible_locks(self.request, lambda: lock_for_run(run, self.membership.now))
 
     def _can_retry(self, run: Run) -> bool:
         is_possible = actions.RETRY_RUN.applies_to(run) and not has_left_code(run.job)

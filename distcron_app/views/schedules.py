@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.conf import get_config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.conf.routes import admin_url, daily_runs_urls, page_url
-from distcron_app.errors import ConfigurationError, TimetableError
+from distcron_app.errors import TimetableError
 from distcron_app.forms.fields import choice_errors
 from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
@@ -29,7 +29,6 @@ from distcron_app.operations.permissions import (
     MANAGE_SCHEDULES,
     PAUSE_SCHEDULE,
     RUN_SCHEDULE,
-    VIEW_LOCK,
 )
 from distcron_app.operations.reverts import can_revert
 from distcron_app.queries.chains.parents import as_parents
@@ -71,7 +70,7 @@ from distcron_app.timetable.text.warnings import TimetableWarning
 from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.views.access import usable_admin_sites
 from distcron_app.views.charting import trends
-from distcron_app.views.lookups import schedule_or_404
+from distcron_app.views.lookups import schedule_or_404, visible_locks
 from distcron_app.views.navigation import navigation_context
 from distcron_app.views.page import SLOW_POLL_SECONDS, Page
 from distcron_app.views.schedule_rows import read_rows
@@ -296,14 +295,9 @@ class SchedulePage(Page):
 
     def _lock_report(self, schedule: Schedule) -> LockReport | None:
         """Return the schedule's lock status, if the user may view locks."""
-        if not self.request.user.has_perm(VIEW_LOCK):
-            return None
         if schedule.active_limit != 1:
             return None  # runs that may overlap do not hold their schedule's lock
-        try:
-            return lock_for_schedule(schedule, self.membership.now)
-        except ConfigurationError:
-            return None  # Ignore invalid settings here; the locks page shows the error.
+        return visible_locks(self.request, lambda: lock_for_schedule(schedule, self.membership.now))
 
 
 def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:

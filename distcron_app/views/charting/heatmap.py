@@ -125,20 +125,9 @@ def day_legend() -> list[tuple[SafeString, str]]:
 
 def _cell(step: int | None, x: str, top: int, width: str) -> SafeString:
     side = _FILL_HEIGHTS[-1]
-    if step is None:
-        box = '<rect class="dc-days__none" x="{}%" y="{}" width="{}%" height="{}" rx="2"/>'
-        return format_html(box, x, top, width, side)
-    whole = format_html(
-        '<rect class="dc-days__ran" x="{}%" y="{}" width="{}%" height="{}" rx="2"/>',
-        x,
-        top,
-        width,
-        side,
-    )
-    if not step:
-        return whole
-    filled = _FILL_HEIGHTS[step]
-    return whole + format_html(
-        '<rect class="dc-days__bad" x="{}%" y="{}" width="{}%" height="{}" rx="2"/>',
-        *(x, top + side - filled, width, filled),
-    )
+    boxes = [("dc-days__none" if step is None else "dc-days__ran", x, top, width, side)]
+    if step:
+        filled = _FILL_HEIGHTS[step]
+        boxes.append(("dc-days__bad", x, top + side - filled, width, filled))
+    shape = '<rect class="{}" x="{}%" y="{}" width="{}%" height="{}" rx="2"/>'
+    return format_html_join("", shape, boxes)

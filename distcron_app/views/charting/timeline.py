@@ -5,7 +5,6 @@ import functools
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta, tzinfo
 from html import escape
-from typing import Any
 from urllib.parse import urlencode
 
 from django.utils.html import format_html, format_html_join
@@ -94,32 +93,21 @@ def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
     """Yield each timeline row with a ``Caption`` for each of its bars or columns."""
     runs = page_url("runs")
     # Cache the labels, because most of them repeat.
-    outcome_label, state_label = functools.cache(_outcome), functools.cache(_state)
+    state_label = functools.cache(_state)
     period_query = functools.cache(lambda start, end: urlencode(data.period_filter(start, end)))
     for row in data.rows:
         if data.is_counted:
             row_url = f"{runs}?{urlencode(data.filter_of(row), doseq=True)}"
-            yield (
-                row,
-                [
-                    _period_caption(
-                        period,
-                        outcome_label(period.count, period.bad),
-                        row.name,
-                        f"{row_url}&{period_query(period.start, period.end)}",
-                        tz,
-                    )
-                    for period in row.periods
-                ],
-            )
+            lines = [
+                _period_caption(each, row, f"{row_url}&{period_query(each.start, each.end)}", tz)
+                for each in row.periods
+            ]
         else:
-            yield (
-                row,
-                [
-                    _bar_caption(bar, state_label(bar.state, bar.overlaps), runs, tz)
-                    for bar in row.bars
-                ],
-            )
+            lines = [
+                _bar_caption(bar, state_label(bar.state, bar.overlaps), runs, tz)
+                for bar in row.bars
+            ]
+        yield row, lines
 
 
 def _bar_caption(bar: Bar, status: SafeString, runs: str, tz: tzinfo) -> Caption:
@@ -138,10 +126,6 @@ def _state(state: str, overlaps: bool) -> SafeString:
     return SafeString(escape(_("%s, overlaps") % label if overlaps else label))
 
 
-def _outcome(count: int, bad: int) -> SafeString:
-    return SafeString(escape(outcome_text(count, bad)))
-
-
 def table(captioned_rows: Iterable[tuple[Row, list[Caption]]]) -> SafeString:
     """Return the HTML rows of the table that is the timeline's accessible alternative."""
     return format_html_join(
@@ -156,12 +140,12 @@ def table(captioned_rows: Iterable[tuple[Row, list[Caption]]]) -> SafeString:
     )
 
 
-def _period_caption(period: Period, status: SafeString, name: str, url: str, tz: tzinfo) -> Caption:
+def _period_caption(period: Period, row: Row, url: str, tz: tzinfo) -> Caption:
     begins, ends = (at.astimezone(tz) for at in (period.start, period.end))
     return Caption(
         url=SafeString(escape(url)),
-        name=SafeString(escape(name)),
-        status=status,
+        name=SafeString(escape(row.name)),
+        status=SafeString(escape(outcome_text(period.count, period.bad))),
         time_range=SafeString(f"{begins:%H:%M} – {ends:%H:%M}"),
     )
 
@@ -198,20 +182,14 @@ _MARK = '<svg x="{}%" y="{}" overflow="visible">{}</svg>'
 def bar_legend() -> list[tuple[SafeString, str]]:
     """Return a sample bar and a label for each state."""
     box = ("2", 2, "80", _THICKNESS)
-    bars: list[tuple[str, Any, str]] = [
-        (
-            style,
-            _STATES[state],
-            format_html(_MARK, "82", 2, _MARKS[style]) if style in _MARKS else "",
-        )
-        for state, style in [*_STYLES.items(), (Run.State.RUNNING, "open")]
-    ]
-    bars.append(("good", _("overlaps an earlier run"), format_html(_OVERLAP, *box)))
     shape = '<g class="dc-bar dc-bar--{}"><rect x="{}%" y="{}" width="{}%" height="{}"/>{}</g>'
-    shapes = [
-        (format_html(shape, style, *box, overlay), str(label)) for style, label, overlay in bars
-    ]
-    return [(format_html(LEGEND_SVG, "dc-timeline", 30, 15, bar), label) for bar, label in shapes]
+    bars = []
+    for state, style in [*_STYLES.items(), (Run.State.RUNNING, _OPEN)]:
+        mark = format_html(_MARK, "82", 2, _MARKS[style]) if style in _MARKS else ""
+        bars.append((format_html(shape, style, *box, mark), str(_STATES[state])))
+    overlapping = format_html(shape, "good", *box, format_html(_OVERLAP, *box))
+    bars.append((overlapping, _("overlaps an earlier run")))
+    return [(format_html(LEGEND_SVG, "dc-timeline", 30, 15, bar), label) for bar, label in bars]
 
 
 def _columns(

@@ -6,6 +6,7 @@ Labels are HTML outside the SVG, so that they keep their size on narrow screens.
 import dataclasses
 import itertools
 import math
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from typing import Any
@@ -80,43 +81,29 @@ class Durations:
         pitch = (_WIDTH - 2 * _PADDING) / max(len(self.rows) - 1, 1)
 
         runs = page_url("runs")
-        dots = format_html_join(
+        levels = [("p50", scale.y(self.median), _WIDTH), ("p95", scale.y(self.p95), _WIDTH)]
+        dots, releases = [], []
+        for index, row in enumerate(self.rows):
+            x, y = round(_WIDTH - _PADDING - index * pitch, 1), scale.y(_seconds(row.run))
+            style = _style(row)
+            dots.append((f"{runs}{row.run.pk}/", _title(row.run), style, x, y, _MARKS[style]))
+            if row.releases:
+                x = round(_WIDTH - _PADDING - (index + 0.5) * pitch, 1)
+                triangle = _triangle(x, _HEIGHT - _MARK_HEIGHT)
+                releases.append((_("New release: %s") % row.releases, x, _HEIGHT, triangle))
+        shapes = format_html_join("", '<path class="dc-level dc-level--{}" d="M0 {}H{}"/>', levels)
+        shapes += format_html_join(
+            "",
+            '<g class="dc-release"><title>{}</title><path class="dc-level" d="M{} {}V0"/>{}</g>',
+            releases,
+        )
+        shapes += format_html_join(
             "",
             '<a href="{}" tabindex="-1"><title>{}</title>'
             '<path class="dc-dot dc-dot--{}" transform="translate({} {})" d="{}"/></a>',
-            (
-                (
-                    *(f"{runs}{row.run.pk}/", _title(row.run), style, x),
-                    *(scale.y(_seconds(row.run)), _MARKS[style]),
-                )
-                for index, row in enumerate(self.rows)
-                for style, x in [(_style(row), round(_WIDTH - _PADDING - index * pitch, 1))]
-            ),
+            dots,
         )
-        releases = format_html_join(
-            "",
-            '<g class="dc-release"><title>{}</title><path class="dc-level" d="M{} {}V0"/>{}</g>',
-            (
-                (
-                    _("New release: %s") % row.releases,
-                    x,
-                    _HEIGHT,
-                    _triangle(x, _HEIGHT - _MARK_HEIGHT),
-                )
-                for index, row in enumerate(self.rows)
-                for x in [round(_WIDTH - _PADDING - (index + 0.5) * pitch, 1)]
-                if row.releases
-            ),
-        )
-        lines = format_html_join(
-            "",
-            '<path class="dc-level dc-level--{}" d="M0 {}H{}"/>',
-            (
-                ("p50", scale.y(self.median), _WIDTH),
-                ("p95", scale.y(self.p95), _WIDTH),
-            ),
-        )
-        return scale.chart("dc-durations", _("Run durations"), lines + releases + dots, longest)
+        return scale.chart("dc-durations", _("Run durations"), shapes, longest)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -181,7 +168,7 @@ class _Scale:
             f"≥ {top}" if longest > self.top else top,
             middle,
             # Use role="group", because an element with role="img" must not contain links.
-            _svg(name, _WIDTH, _HEIGHT, label, grid + content, role="group"),
+            _svg(name, _HEIGHT, label, grid + content, role="group"),
         )
 
 
@@ -217,10 +204,9 @@ class StateCount:
 
 def outcomes(days: Iterable[DayCounts]) -> list[StateCount]:
     """Return the number of runs per state, omitting zeros."""
-    totals: dict[str, int] = {}
+    totals = Counter[str]()
     for day in days:
-        for state, count in day.states.items():
-            totals[state] = totals.get(state, 0) + count
+        totals.update(day.states)
     return [
         StateCount(state=state, label=str(label), count=totals[state])
         for state, label in Run.State.choices
@@ -240,7 +226,7 @@ def outcomes_bar(counts: Sequence[StateCount]) -> SafeString:
         "", '<rect class="dc-part dc-part--{}" x="{}" width="{}" height="14"/>', parts
     )
     label = ", ".join(f"{each.count} {each.label}" for each in counts)
-    return _svg("dc-outcomes", _WIDTH, 14, label, bars)
+    return _svg("dc-outcomes", 14, label, bars)
 
 
 def releases_by_day(
@@ -264,27 +250,18 @@ def daily_strip(
     Triangles mark releases. The days share a fixed width, so that the chart's height does not
     depend on their number.
     """
-    pitch = _WIDTH / len(days)
-    marked, runs = releases or {}, daily_runs_urls((day.day for day in days), schedule_id)
-    columns = format_html_join(
-        "",
-        '<a href="{}" tabindex="-1"><title>{}</title>{}</a>',
-        ((runs[day.day], *_column(number, pitch, day)) for number, day in enumerate(days)),
-    )
-    marks = format_html_join(
-        "",
-        '<g class="dc-release"><title>{}</title>{}</g>',
-        (
-            (
-                f"{format_day(day.day, 'j M')}: {_('New release: %s') % marked[day.day]}",
-                _triangle(round((number + 0.5) * pitch - 0.5, 1), _DAY_HEIGHT + 1),
-            )
-            for number, day in enumerate(days)
-            if day.day in marked
-        ),
-    )
+    pitch, runs = _WIDTH / len(days), daily_runs_urls((day.day for day in days), schedule_id)
+    columns, marks = [], []
+    for number, day in enumerate(days):
+        columns.append((runs[day.day], *_column(number, pitch, day)))
+        if releases and day.day in releases:
+            title = f"{format_day(day.day, 'j M')}: {_('New release: %s') % releases[day.day]}"
+            x = round((number + 0.5) * pitch - 0.5, 1)
+            marks.append((title, _triangle(x, _DAY_HEIGHT + 1)))
+    shapes = format_html_join("", '<a href="{}" tabindex="-1"><title>{}</title>{}</a>', columns)
+    shapes += format_html_join("", '<g class="dc-release"><title>{}</title>{}</g>', marks)
     height = _DAY_HEIGHT + _MARK_HEIGHT + 1
-    return _svg("dc-strip", _WIDTH, height, _("Outcomes per day"), columns + marks, role="group")
+    return _svg("dc-strip", height, _("Outcomes per day"), shapes, role="group")
 
 
 def _column(number: int, pitch: float, day: DayCounts) -> tuple[str, SafeString]:
@@ -334,10 +311,8 @@ def _seconds(run: Run) -> float:
     return run.duration_seconds or 0.0
 
 
-def _svg(
-    name: str, width: int, height: int, label: str, content: SafeString, role: str = "img"
-) -> SafeString:
+def _svg(name: str, height: int, label: str, content: SafeString, role: str = "img") -> SafeString:
     return format_html(
         '<svg class="dc-chart {}" viewBox="0 0 {} {}" role="{}" aria-label="{}">{}</svg>',
-        *(name, width, height, role, label, content),
+        *(name, _WIDTH, height, role, label, content),
     )

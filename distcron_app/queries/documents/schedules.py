@@ -38,7 +38,6 @@ from distcron_app.timetable.rules import ClockChange, clock_change
 
 _OUTCOMES = ("succeeded", "failed", "lost", "cancelled")
 _RECENT_RUNS = 20  # per schedule, for the median duration
-_BATCH_SIZE = 400  # schedules in one query
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -205,7 +204,7 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
     ids = {pk: outcome_id for pk, outcome_id, _is_failing in rows}
     failing = {pk for pk, _outcome_id, is_failing in rows if is_failing}
     outcomes = Run.objects.in_bulk([pk for pk in ids.values() if pk is not None])
-    active, recent = _active_runs(ids), _newest_runs(list(ids))
+    active, recent = _active_runs(ids), newest_runs(list(ids), _RECENT_RUNS)
     chains, lost = read_chains(list(ids)), lost_parents_of(schedules)
     dropped = find_dropped(chains.started_by)
     now = database_now()
@@ -242,14 +241,6 @@ def rule_text(schedule: Schedule) -> str:
     if not schedule.has_timetable:
         return ""
     return iso(schedule.run_at) or ""
-
-
-def _newest_runs(schedule_ids: Sequence[int]) -> dict[int, list[BriefRun]]:
-    """Call ``newest_runs()`` in batches, to stay within the database's query size limits."""
-    by_schedule: dict[int, list[BriefRun]] = {}
-    for start in range(0, len(schedule_ids), _BATCH_SIZE):
-        by_schedule |= newest_runs(schedule_ids[start : start + _BATCH_SIZE], _RECENT_RUNS)
-    return by_schedule
 
 
 def _active_runs(schedule_ids: Collection[int]) -> dict[int | None, tuple[Run, ...]]:

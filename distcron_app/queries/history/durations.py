@@ -1,5 +1,6 @@
 """Read the data for a schedule's duration charts, at a cost that does not grow with history."""
 
+import itertools
 import math
 import statistics
 from collections.abc import Iterable, Sequence
@@ -69,8 +70,7 @@ def period_medians(schedule_id: int) -> list[PeriodMedian]:
 def recent_medians(schedule_ids: Sequence[int]) -> dict[int, float]:
     """Return the median duration of each schedule's last successes, however many runs wait."""
     durations: dict[int, list[float]] = {}
-    for start in range(0, len(schedule_ids), _MEDIANS_PER_QUERY):
-        ids = schedule_ids[start : start + _MEDIANS_PER_QUERY]
+    for ids in itertools.batched(schedule_ids, _MEDIANS_PER_QUERY, strict=False):
         runs = _first_of_each((_ended(pk, Run.State.SUCCEEDED) for pk in ids), _MEDIAN_RUNS)
         rows = runs.values_list("schedule", SecondsBetween("started_at", "finished_at"))
         for pk, seconds in rows:

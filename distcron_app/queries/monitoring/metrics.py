@@ -42,7 +42,6 @@ _VERDICTS = (HEALTHY, EXPIRES, STUCK)
 # The per-schedule gauges cover at most this many active schedules. Those with the lowest priority,
 # and then the newest, are left out.
 _MAX_SCHEDULES = 2_000
-_BATCH_SIZE = 400  # schedules per query for their newest runs
 _MAX_STREAK = 20  # Longer failure streaks are reported as this number.
 # How many scheduled times to examine when looking for those that are not holidays.
 _MAX_EXCLUDED_TIMES = 400
@@ -418,12 +417,10 @@ def _streaks(outcomes: Iterable[int | None]) -> Iterator[tuple[int, int]]:
     last = Run.objects.filter(pk__in=[pk for pk in outcomes if pk is not None])
     failed = unacknowledged_failures(last).order_by()
     failing = [pk for pk in failed.values_list("schedule", flat=True) if pk is not None]
-    for first in range(0, len(failing), _BATCH_SIZE):
-        by_schedule = newest_runs(failing[first : first + _BATCH_SIZE], _MAX_STREAK)
-        for pk, runs in by_schedule.items():
-            # Report at least 1, because newer skipped runs may have pushed the failure out of the
-            # runs that were read.
-            yield pk, max(1, count_consecutive_failures(runs))
+    for pk, runs in newest_runs(failing, _MAX_STREAK).items():
+        # Report at least 1, because newer skipped runs may have pushed the failure out of the runs
+        # that were read.
+        yield pk, max(1, count_consecutive_failures(runs))
 
 
 def lock_families(report: LockReport) -> list[Family]:

@@ -9,7 +9,7 @@ from django.conf import global_settings, settings
 from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import PermissionDenied
 from django.db import connections, transaction  # noqa: TID251 - for every alias
-from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect, QueryDict
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseRedirect, QueryDict
 from django.shortcuts import resolve_url
 from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse, reverse_lazy
 from django.utils.translation import get_language
@@ -39,6 +39,11 @@ def sessionless[V: Callable[..., HttpResponseBase]](view: V) -> V:
     Use it for a view that is public, or that checks a token or signature instead of a session.
     """
     return login_not_required(non_atomic(view))
+
+
+def text_response(text: str, status: int) -> HttpResponse:
+    """Return the error response of a ``sessionless`` view: one line of plain text."""
+    return HttpResponse(f"{text}\n", content_type="text/plain; charset=utf-8", status=status)
 
 
 def login_url() -> str:

@@ -17,7 +17,7 @@ from distcron_app.models import Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.badges import badge, feed, is_signed
 from distcron_app.text.language import in_own_language
-from distcron_app.views.access import sessionless
+from distcron_app.views.access import sessionless, text_response
 from distcron_app.views.stalls import cached_verdicts
 
 _CACHE_SECONDS = 30
@@ -37,10 +37,10 @@ def _report_outage(view: Callable[..., HttpResponse]) -> Callable[..., HttpRespo
             return view(request, key)
         except Error as error:
             if is_missing_migration(error):
-                return _text(migration_advice(), 503)
+                return text_response(migration_advice(), 503)
             if not is_outage(error):
                 raise
-            return _text(_("The database is unavailable. Try again later."), 503)
+            return text_response(_("The database is unavailable. Try again later."), 503)
 
     return wrapper
 
@@ -52,7 +52,7 @@ def show_badge(request: HttpRequest, key: str) -> HttpResponse:
     """Return the schedule's status as SVG, in the language given by ``?lang=``."""
     schedule = _verified_schedule("badge", request, key)
     if schedule is None:
-        return _text(_("Badge not found. Copy its URL from the schedule page."), 404)
+        return text_response(_("Badge not found. Copy its URL from the schedule page."), 404)
     language = request.GET.get("lang", settings.LANGUAGE_CODE)
     try:
         # Always accept LANGUAGE_CODE and "en", the dashboard's fallback. LANGUAGES may list
@@ -62,7 +62,7 @@ def show_badge(request: HttpRequest, key: str) -> HttpResponse:
     except LookupError:
         known = dict(settings.LANGUAGES)
         message = _("Unsupported lang “%(given)s”. Use one of: %(allowed)s.")
-        return _text(message % {"given": language, "allowed": ", ".join(known)}, 400)
+        return text_response(message % {"given": language, "allowed": ", ".join(known)}, 400)
     with in_own_language(language):
         svg = badge(schedule, cached_verdicts(read_membership()).state_of(schedule.pk))
     return HttpResponse(svg, content_type="image/svg+xml; charset=utf-8", headers=_HEADERS)
@@ -75,7 +75,7 @@ def show_feed(request: HttpRequest, key: str) -> HttpResponse:
     """Return the schedule's upcoming runs as an iCalendar feed."""
     schedule = _verified_schedule("feed", request, key)
     if schedule is None:
-        return _text(_("Feed not found. Copy its URL from the schedule page."), 404)
+        return text_response(_("Feed not found. Copy its URL from the schedule page."), 404)
     text = feed(schedule, database_now())
     return HttpResponse(text, content_type="text/calendar; charset=utf-8")
 
@@ -88,7 +88,3 @@ def _verified_schedule(name: str, request: HttpRequest, key: str) -> Schedule | 
     schedule = Schedule.objects.filter(key=key).first()
     is_valid = schedule is not None and is_signed(name, schedule, request.GET.get("sign", ""))
     return schedule if is_valid else None
-
-
-def _text(text: str, status: int) -> HttpResponse:
-    return HttpResponse(f"{text}\n", content_type="text/plain; charset=utf-8", status=status)

@@ -3,7 +3,6 @@
 import hmac
 import ipaddress
 import logging
-from collections.abc import Iterator
 
 from django.db import Error
 from django.http import HttpRequest, HttpResponse
@@ -17,7 +16,7 @@ from distcron_app.database.error_kinds import is_missing_migration, is_outage, l
 from distcron_app.database.pending_migration import migration_advice
 from distcron_app.errors import ConfigurationError
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.findings import OK, Finding
+from distcron_app.queries.findings import OK
 from distcron_app.queries.locks.report import held_locks
 from distcron_app.queries.monitoring.health import read_health
 from distcron_app.queries.monitoring.metrics import (
@@ -30,7 +29,7 @@ from distcron_app.queries.monitoring.metrics import (
     lock_families,
     task_families,
 )
-from distcron_app.views.access import sessionless
+from distcron_app.views.access import sessionless, text_response
 from distcron_app.views.cache import QueryCache
 
 __all__ = ["metrics"]
@@ -54,7 +53,7 @@ def metrics(request: HttpRequest) -> HttpResponse:
     try:
         config = get_config()
     except ConfigurationError as error:
-        return _text(f"{error}\n", 503)
+        return text_response(str(error), 503)
     if not (_has_token(request, config) or _is_allowed_client(request, config)):
         return _access_denied(config)
     try:
@@ -62,7 +61,7 @@ def metrics(request: HttpRequest) -> HttpResponse:
     except Error as error:
         if not is_missing_migration(error):
             raise
-        return _text(f"{migration_advice()}\n", 503)
+        return text_response(migration_advice(), 503)
     return HttpResponse(
         exposition(families),
         content_type=CONTENT_TYPE,
@@ -88,23 +87,15 @@ def _is_allowed_client(request: HttpRequest, config: Config) -> bool:
 
 def _access_denied(config: Config) -> HttpResponse:
     if not (config.metrics_token or config.metrics_clients):
-        return _text(
-            _("Metrics are disabled. Set METRICS_TOKEN or METRICS_CLIENTS in DISTCRON.") + "\n", 403
-        )
-    response = _text(
-        _(
-            "Access denied. Send “Authorization: Bearer …” with the METRICS_TOKEN from "
-            "DISTCRON, or connect without a proxy from an address in METRICS_CLIENTS."
-        )
-        + "\n",
-        401,
+        text = _("Metrics are disabled. Set METRICS_TOKEN or METRICS_CLIENTS in DISTCRON.")
+        return text_response(text, 403)
+    text = _(
+        "Access denied. Send “Authorization: Bearer …” with the METRICS_TOKEN from "
+        "DISTCRON, or connect without a proxy from an address in METRICS_CLIENTS."
     )
+    response = text_response(text, 401)
     response["WWW-Authenticate"] = 'Bearer realm="distcron metrics"'
     return response
-
-
-def _text(text: str, status: int) -> HttpResponse:
-    return HttpResponse(text, content_type="text/plain; charset=utf-8", status=status)
 
 
 def _counters(config: Config) -> list[Family]:
@@ -136,27 +127,18 @@ def _collect_gauges() -> list[Family]:
         Family.gauge(*up, 1),
         Family.gauge("distcron_database_response_seconds", description, elapsed),
         *results,
-        *_redis_checks.get().value,
+        _redis_checks.get().value,
     ]
 
 
-def _collect_redis_checks() -> list[Family]:
-    results = check_redis(get_config(), latency_seconds=_SAMPLE_SECONDS)
-    return [
-        Family(
-            name="distcron_redis_check_ok",
-            kind="gauge",
-            text="0 if schedulerctl doctor reports a warning or problem for this Redis.",
-            samples=list(_check_samples(results)),
-        )
+def _collect_redis_checks() -> Family:
+    samples = [
+        ("", {"check": each.code.removeprefix("redis."), "redis": each.subject}, each.level == OK)
+        for each in check_redis(get_config(), latency_seconds=_SAMPLE_SECONDS)
+        if each.code in _REDIS_CHECKS
     ]
-
-
-def _check_samples(findings: Iterator[Finding]) -> Iterator[tuple[str, dict[str, str], float]]:
-    for each in findings:
-        if each.code in _REDIS_CHECKS:
-            labels = {"check": each.code.removeprefix("redis."), "redis": each.subject}
-            yield "", labels, each.level == OK
+    text = "0 if schedulerctl doctor reports a warning or problem for this Redis."
+    return Family(name="distcron_redis_check_ok", kind="gauge", text=text, samples=samples)
 
 
 # Cached, so that additional scrapers add no load.

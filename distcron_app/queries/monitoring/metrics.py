@@ -28,7 +28,7 @@ from distcron_app.queries.monitoring.health import Health
 from distcron_app.queries.monitoring.run_counts import (
     DURATION_BOUNDS,
     OUTCOMES,
-    DurationHistogram,
+    Counts,
     OutcomeCounts,
     count_outcomes,
 )
@@ -74,6 +74,23 @@ class Family:
         """Return a gauge with a sample for each value of one label."""
         samples = [("", {label: key}, value) for key, value in values.items()]
         return cls(name=name, kind="gauge", text=text, samples=samples)
+
+    @classmethod
+    def histogram(
+        cls,
+        name: str,
+        text: str,
+        bounds: Iterable[float],
+        counts: Counts,
+        sum_: float | None = None,
+    ) -> Family:
+        """Return a histogram. ``counts`` are cumulative, and the last one has no bound."""
+        buckets = zip([*map(str, bounds), "+Inf"], counts, strict=True)
+        samples: list[Any] = [("_bucket", {"le": le}, count) for le, count in buckets]
+        if sum_ is not None:
+            samples.append(("_sum", {}, sum_))
+        samples.append(("_count", {}, counts[-1]))
+        return cls(name=name, kind="histogram", text=text, samples=samples)
 
     def lines(self) -> Iterator[str]:
         """Yield the lines of the text format; none for a metric without a sample."""
@@ -124,40 +141,20 @@ def counter_families(max_schedules: int) -> Iterator[Family]:
     sums = days.aggregate(**{f"{name}_sum": Sum(name) for name in (*OUTCOMES, *lags)})
     counts = {name: sums[f"{name}_sum"] or 0 for name in (*OUTCOMES, *lags)}
     outcomes = count_outcomes([counts[outcome] for outcome in OUTCOMES], max_schedules)
-    yield Family(
-        name="distcron_runs_total",
-        kind="counter",
-        text="Runs that ended, by schedule and outcome.",
-        samples=[
-            ("", {"schedule": key, "outcome": outcome}, count)
-            for key, counted in (*outcomes.schedules.items(), (REST, outcomes.rest))
-            if key not in outcomes.tasks
-            for outcome, count in zip(OUTCOMES, counted, strict=True)
-        ],
+    yield from _outcome_counters(outcomes)
+    durations = outcomes.durations
+    yield Family.histogram(
+        "distcron_run_duration_seconds",
+        "Run duration, for schedules that have their own series.",
+        DURATION_BOUNDS,
+        [*durations.within, durations.count],
+        durations.seconds,
     )
-    yield Family(
-        name="distcron_run_seconds_total",
-        kind="counter",
-        text="Total run duration, by schedule.",
-        samples=[
-            ("", {"schedule": key}, seconds)
-            for key, seconds in outcomes.seconds.items()
-            if key not in outcomes.tasks
-        ],
-    )
-    yield from _task_counters(outcomes)
-    yield _durations(outcomes.durations)
-    *below, total = accumulate(counts[name] for name in lags)
-    bounds = [str(2**number / 1000) for number in range(LAG_BUCKETS - 1)]
-    yield Family(
-        name="distcron_start_lag_seconds",
-        kind="histogram",
-        text="Start delay: the time from due to started. No sum is recorded.",
-        samples=[
-            *(("_bucket", {"le": le}, count) for le, count in zip(bounds, below, strict=True)),
-            ("_bucket", {"le": "+Inf"}, total),
-            ("_count", {}, total),
-        ],
+    yield Family.histogram(
+        "distcron_start_lag_seconds",
+        "Start delay: the time from due to started. No sum is recorded.",
+        [2**number / 1000 for number in range(LAG_BUCKETS - 1)],
+        list(accumulate(counts[name] for name in lags)),
     )
     losses = Node.objects.filter(state__in=Node.MEMBER_STATES).order_by().values_list("name")
     yield Family(
@@ -168,39 +165,30 @@ def counter_families(max_schedules: int) -> Iterator[Family]:
     )
 
 
-def _task_counters(outcomes: OutcomeCounts) -> Iterator[Family]:
-    tasks = outcomes.tasks.items()
-    yield Family(
-        name="distcron_task_runs_total",
-        kind="counter",
-        text="Runs that ended, by task and outcome.",
-        samples=[
-            ("", {"task": path, "outcome": outcome}, count)
-            for key, path in tasks
-            for outcome, count in zip(OUTCOMES, outcomes.schedules[key], strict=True)
-        ],
-    )
-    yield Family(
-        name="distcron_task_run_seconds_total",
-        kind="counter",
-        text="Total run duration, by task.",
-        samples=[("", {"task": path}, outcomes.seconds[key]) for key, path in tasks],
-    )
-
-
-def _durations(durations: DurationHistogram) -> Family:
-    bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
-    counts = [*durations.within, durations.count]
-    return Family(
-        name="distcron_run_duration_seconds",
-        kind="histogram",
-        text="Run duration, for schedules that have their own series.",
-        samples=[
-            *(("_bucket", {"le": le}, count) for le, count in zip(bounds, counts, strict=True)),
-            ("_sum", {}, durations.seconds),
-            ("_count", {}, durations.count),
-        ],
-    )
+def _outcome_counters(outcomes: OutcomeCounts) -> Iterator[Family]:
+    """Yield the numbers and the total duration of runs, by schedule and by task."""
+    counts, seconds = {**outcomes.schedules, REST: outcomes.rest}, outcomes.seconds
+    schedules = {key: key for key in counts if key not in outcomes.tasks}
+    for label, runs_name, seconds_name, names in (
+        ("schedule", "distcron_runs_total", "distcron_run_seconds_total", schedules),
+        ("task", "distcron_task_runs_total", "distcron_task_run_seconds_total", outcomes.tasks),
+    ):
+        yield Family(
+            name=runs_name,
+            kind="counter",
+            text=f"Runs that ended, by {label} and outcome.",
+            samples=[
+                ("", {label: name, "outcome": outcome}, count)
+                for key, name in names.items()
+                for outcome, count in zip(OUTCOMES, counts[key], strict=True)
+            ],
+        )
+        yield Family(
+            name=seconds_name,
+            kind="counter",
+            text=f"Total run duration, by {label}.",
+            samples=[("", {label: names[key]}, seconds[key]) for key in names if key in seconds],
+        )
 
 
 def gauge_families(members: Membership, max_schedules: int) -> list[Family]:

@@ -359,11 +359,9 @@ class SendTestAlertForm(ActionForm):
     field_order = ("recipient",)
 
     def __init__(self, *args: Any, recipients: Sequence[str], **kwargs: Any) -> None:
-        self._recipients = recipients
         super().__init__(*args, **kwargs)
-
-    def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["recipient"].choices = [(name, name) for name in self._recipients]
+        field: Any = self.fields["recipient"]
+        field.choices = [(name, name) for name in recipients]
 
     def options(self, via: audit.Via) -> dict[str, Any]:
         options = super().options(via)

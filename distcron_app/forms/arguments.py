@@ -8,7 +8,7 @@ display, and the values entered for previously selected jobs.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, tzinfo
 from typing import Any
@@ -87,12 +87,12 @@ class ArgumentInput:
     control: str
     text: str
     kind: str
-    options: list[tuple[str, str]]
     help: str
-    default: str
-    is_required: bool
-    is_secret: bool
     problem: str
+    options: Sequence[tuple[str, str]] = ()
+    default: str = ""
+    is_required: bool = False
+    is_secret: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -261,11 +261,7 @@ def _command_line_input(args: Any, usage: str) -> ArgumentInput:
         control="area",
         text=line,
         kind=_("as on the command line, for example --verbosity 2"),
-        options=[],
         help=_("Usage: %s") % usage if usage else "",
-        default="",
-        is_required=False,
-        is_secret=False,
         problem=line_problem(line),
     )
 
@@ -524,10 +520,7 @@ def _parse_value(type_: ValueType, text: str, zone: tzinfo) -> Any:
 
 
 class Conflict(Exception):
-    """Both edits changed the value at ``path``, and they differ."""
-
-    def __init__(self, path: tuple[str, ...]) -> None:
-        super().__init__(".".join(path))
+    """The two edits gave a value different contents. The message is its dotted path."""
 
 
 def merge_edits(shown: Any, untouched: Any, typed: Any, edited: Any, *path: str) -> Any:
@@ -542,7 +535,7 @@ def merge_edits(shown: Any, untouched: Any, typed: Any, edited: Any, *path: str)
     if _is_same(typed, untouched) or _is_same(typed, edited):
         return edited
     if not (isinstance(typed, dict) and isinstance(edited, dict)):
-        raise Conflict(path)
+        raise Conflict(".".join(path))
     versions = [
         each if isinstance(each, dict) else {} for each in (shown, untouched, typed, edited)
     ]

@@ -5,7 +5,7 @@ from typing import Any, ClassVar
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app.forms.fields import choice_errors
+from distcron_app.forms.fields import optional_choice
 from distcron_app.models import FailureKey
 from distcron_app.models.job_targets import TARGET_LENGTH
 
@@ -15,12 +15,7 @@ class FailureFilters(forms.Form):
 
     DAYS: ClassVar = {1: _("24 hours"), 7: _("7 days"), 30: _("30 days")}
 
-    days = forms.TypedChoiceField(
-        coerce=int,
-        required=False,
-        choices=[*DAYS.items()],
-        error_messages=choice_errors([str(days) for days in DAYS]),
-    )
+    days = optional_choice([*DAYS.items()], forms.TypedChoiceField, coerce=int)
 
     def clean_days(self) -> int:
         return self.cleaned_data["days"] or 1

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
 from typing import Any
 
@@ -112,6 +112,16 @@ def require_date(value: object) -> None:
 def choice_errors(choices: list[str]) -> dict[str, Any]:
     message = _("“%(value)s” is not a valid choice. Choose one of: {choices}.")
     return {"invalid_choice": format_lazy(message, choices=", ".join(choices))}
+
+
+def optional_choice(
+    choices: Sequence[tuple[Any, Any]],
+    kind: type[forms.ChoiceField] = forms.ChoiceField,
+    **options: Any,
+) -> forms.ChoiceField:
+    """Return an optional field whose error message lists the valid values."""
+    errors = choice_errors([str(value) for value, _label in choices if value])
+    return kind(choices=choices, required=False, error_messages=errors, **options)
 
 
 class _Zoned(forms.Field):

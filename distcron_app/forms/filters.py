@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections.abc import Collection, Sequence
-from datetime import datetime, timedelta, tzinfo
+from datetime import datetime, timedelta
 from typing import Any, ClassVar
 from urllib.parse import urlencode
 from uuid import UUID
@@ -16,7 +16,7 @@ from django.utils.translation import gettext, pgettext_lazy
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.bulk import inline_ids
-from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
+from distcron_app.forms.fields import ZonedDateTimeField, optional_choice
 from distcron_app.forms.list_filters import ListFilters
 from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import TASKS, workload_of
@@ -59,9 +59,7 @@ def _id(*, min_value: int = 1, **options: Any) -> forms.Field:
 
 
 def _any_of(label: Any, choices: Sequence[tuple[Any, Any]]) -> forms.Field:
-    errors = choice_errors([value for value, _label in choices])
-    offered = [("", _("any")), *choices]
-    return forms.ChoiceField(label=label, choices=offered, required=False, error_messages=errors)
+    return optional_choice([("", _("any")), *choices], label=label)
 
 
 class SharedFilters(ListFilters):
@@ -195,12 +193,11 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         500,
         {"type": "search", "placeholder": _("Error, name or argument"), "data-dc-key": "/"},
     )
-    state = forms.MultipleChoiceField(
+    state = optional_choice(
+        Run.State.choices,
+        forms.MultipleChoiceField,
         label=_("State"),
-        choices=Run.State.choices,
-        required=False,
         widget=forms.CheckboxSelectMultiple,
-        error_messages=choice_errors(Run.State.values),
     )
     job = _text(_("Job"), _JOB_LENGTH, {"list": "dc-job-names"})
     node = _text(_("Node"), 100, {"list": "dc-node-names"})
@@ -218,19 +215,10 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     )
     due = _any_of(_("Due"), [("now", _("now")), ("later", _("later")), ("any", _("now or later"))])
     silenced = _any_of(_("Silenced"), [("no", _("no"))])
-    sort = forms.ChoiceField(
-        choices=[("", ""), ("oldest", "oldest")],
-        required=False,
-        widget=forms.HiddenInput,
-        error_messages=choice_errors(["oldest"]),
-    )
+    sort = optional_choice([("", ""), ("oldest", "oldest")], widget=forms.HiddenInput)
     before = _id(widget=forms.HiddenInput)
     after = _id(min_value=0, widget=forms.HiddenInput)
     top = _id(min_value=0, widget=forms.HiddenInput)
-
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        _set_zone(self, timezone.get_default_timezone())
 
     def clean_schedule_key(self) -> int | None:
         key = self.cleaned_data["schedule_key"]
@@ -347,17 +335,10 @@ class TimelineFilters(forms.Form):
         "24h": timedelta(hours=24),
     }
 
-    by = forms.ChoiceField(
-        label=_("Group by"),
-        choices=[("node", _("Nodes")), ("schedule", _("Schedules"))],
-        required=False,
-        error_messages=choice_errors(["node", "schedule"]),
-    )
-    zoom = forms.ChoiceField(
+    by = optional_choice([("node", _("Nodes")), ("schedule", _("Schedules"))], label=_("Group by"))
+    zoom = optional_choice(
+        [("15m", _("15 min")), ("1h", _("1 h")), ("6h", _("6 h")), ("24h", _("24 h"))],
         label=_("Time range"),
-        choices=[("15m", _("15 min")), ("1h", _("1 h")), ("6h", _("6 h")), ("24h", _("24 h"))],
-        required=False,
-        error_messages=choice_errors([*LENGTHS]),
     )
     until = ZonedDateTimeField(label=_("Until"), required=False)
     page = forms.IntegerField(label=_("Page"), required=False, min_value=1, max_value=100_000)
@@ -428,12 +409,7 @@ class ScheduleFilters(SharedFilters):
     exact_job = _text(_("Full job name"), _JOB_LENGTH)
     queue = _text(_("Queue"), 50)
     node = _text(_("Last node"), 100)
-    sort = forms.ChoiceField(
-        choices=[(name, name) for name in ORDERS],
-        required=False,
-        widget=forms.HiddenInput,
-        error_messages=choice_errors([name for name in ORDERS if name]),
-    )
+    sort = optional_choice([(name, name) for name in ORDERS], widget=forms.HiddenInput)
     page = forms.IntegerField(
         required=False, min_value=1, max_value=100_000, widget=forms.HiddenInput
     )
@@ -519,10 +495,6 @@ class AuditFilters(PagedFilters):
     since = ZonedDateTimeField(label=_("From"), required=False, has_picker=True)
     until = ZonedDateTimeField(label=_("Until"), required=False, is_end=True, has_picker=True)
 
-    def __init__(self, *args: Any, zone: tzinfo, **options: Any) -> None:
-        super().__init__(*args, **options)
-        _set_zone(self, zone)
-
     def matching(self) -> QuerySet[AuditEntry]:
         data = self.cleaned_data
         return audit.entries_matching(
@@ -565,12 +537,6 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
         return notifications.in_state(data["state"]) if data["state"] else notifications
 
 
-def _set_zone(form: Any, zone: tzinfo) -> None:
-    for field in form.fields.values():
-        if isinstance(field, ZonedDateTimeField):
-            field.set_zone(zone)
-
-
 def _find_id(value: str) -> int | None:
     """Return the id of the schedule with this id or key, or None.
 
@@ -596,16 +562,14 @@ class RunListFilters(RunFilters):
 
     finished_since = ZonedDateTimeField(label=_("Finished from"), required=False)
     finished_until = ZonedDateTimeField(label=_("Finished until"), required=False, is_end=True)
-    tasks = forms.ChoiceField(
-        label=_("Tasks"),
-        choices=[
+    tasks = optional_choice(
+        [
             ("", _("automatic")),
             ("all", _("show all")),
             ("failed", _("only failed and lost")),
             ("none", _("hide all")),
         ],
-        required=False,
-        error_messages=choice_errors(["all", "failed", "none"]),
+        label=_("Tasks"),
     )
 
     def __init__(self, *args: Any, **options: Any) -> None:

@@ -8,7 +8,7 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app.forms.fields import choice_errors
+from distcron_app.forms.fields import optional_choice
 from distcron_app.parsing.durations import has_duration_unit
 from distcron_app.parsing.instants import (
     MAX_DATETIME_LENGTH,
@@ -41,13 +41,7 @@ class ForecastFilters(forms.Form):
     schedule_id = forms.IntegerField(
         label=_("Schedule ID"), required=False, min_value=1, widget=forms.HiddenInput
     )
-    by = forms.ChoiceField(
-        label=_("Group by"),
-        choices=GROUPS,
-        required=False,
-        widget=forms.HiddenInput,
-        error_messages=choice_errors([value for value, _label in GROUPS]),
-    )
+    by = optional_choice(GROUPS, label=_("Group by"), widget=forms.HiddenInput)
     page = forms.IntegerField(label=_("Page"), required=False, min_value=1, max_value=MAX_PAGE)
 
     def __init__(self, data: Any, *, zone: tzinfo, now: datetime) -> None:

@@ -2,10 +2,14 @@
 
 import dataclasses
 import re
+from datetime import tzinfo
 from typing import Any, ClassVar
 from urllib.parse import urlencode
 
 from django import forms
+from django.utils import timezone
+
+from distcron_app.forms.fields import ZonedDateTimeField
 
 _TIME_SEPARATOR = re.compile(r"T(?=\d\d:)")
 
@@ -31,6 +35,13 @@ class ListFilters(forms.Form):
     MAIN_FIELDS: ClassVar[tuple[str, ...]] = ("q", "state")
     # The fields that only links and scripts use. A page shows them only while they are set.
     LINKED_FIELDS: ClassVar[tuple[str, ...]] = ()
+
+    def __init__(self, *args: Any, zone: tzinfo | None = None, **options: Any) -> None:
+        """Read dates and times in ``zone``, by default the project's."""
+        super().__init__(*args, **options)
+        for field in self.fields.values():
+            if isinstance(field, ZonedDateTimeField):
+                field.set_zone(zone or timezone.get_default_timezone())
 
     def main_fields(self) -> list[forms.BoundField]:
         """Return the fields that are always visible."""

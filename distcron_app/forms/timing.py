@@ -250,11 +250,9 @@ class TimingForm(EndingRepeatForm):
         # Drop model errors about the old value of a field whose new value was already rejected, and
         # those that were moved to a control which is not on this form.
         super()._filter_model_errors(by_field)
-        for name in [name for name in by_field if name in self.errors or not self._has_field(name)]:
+        shown = {*self.fields, NON_FIELD_ERRORS}
+        for name in [name for name in by_field if name in self.errors or name not in shown]:
             del by_field[name]
-
-    def _has_field(self, name: str) -> bool:
-        return name in self.fields or name == NON_FIELD_ERRORS
 
 
 def first_valid_zone(*names: Any) -> tzinfo:

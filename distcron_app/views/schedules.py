@@ -12,7 +12,7 @@ from distcron_app.conf import get_config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.conf.routes import admin_url, daily_runs_urls, page_url
 from distcron_app.errors import TimetableError
-from distcron_app.forms.fields import choice_errors
+from distcron_app.forms.fields import optional_choice
 from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.lifecycle import audit
@@ -118,11 +118,8 @@ class _SortedFilters(ScheduleListFilters):
 
     ORDERS = {**ScheduleListFilters.ORDERS, "duration": ("-longest", "name", "pk")}
 
-    sort = forms.ChoiceField(
-        label=_("Sort by"),
-        choices=[("", _("Name")), ("next", _("Next run")), ("duration", _("Duration"))],
-        required=False,
-        error_messages=choice_errors(["next", "duration"]),
+    sort = optional_choice(
+        [("", _("Name")), ("next", _("Next run")), ("duration", _("Duration"))], label=_("Sort by")
     )
 
     def folded_fields(self) -> list[forms.BoundField]:

@@ -105,14 +105,13 @@ def _forget_reader(_response: HttpResponse) -> None:
 
 if TYPE_CHECKING:
     ModelAdmin = admin.ModelAdmin[Any]
+    TabularInline = admin.TabularInline[Any, Any]
 else:
+    TabularInline = _options.TabularInline
 
     class ModelAdmin(PublicSchemaMixin, _CommonMixin, OfferedLookupsMixin, _options.ModelAdmin):
         class Media:
             css = {"all": ["distcron_app/admin/admin.css"]}
-
-
-TabularInline: Any = _options.TabularInline
 
 
 class LabelledFormSet(_FormSet):

@@ -2,9 +2,8 @@
 
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from django.contrib import admin
 from django.db.models import Count, QuerySet
 from django.http import HttpRequest
 from django.utils.functional import classproperty
@@ -15,12 +14,6 @@ from distcron_app.models import Calendar, CalendarEntry
 from distcron_app.views.routing import query_with
 lazy from distcron_app.forms.calendars import EntryForm
 
-if TYPE_CHECKING:
-    _EntryInline = admin.TabularInline[CalendarEntry, Calendar]
-else:
-    _EntryInline = base.TabularInline
-
-
 # Keep a page well below Django's default limit of 1,000 inputs per form. Each row has six inputs.
 PAGE_SIZE = 40
 _NUMBER = re.compile(r"[0-9]{1,18}")
@@ -29,7 +22,7 @@ _ID_FIELD = re.compile(r"entries-[0-9]+-id")
 _ORDER = ("last", "first", "pk")
 
 
-class EntryInline(_EntryInline):
+class EntryInline(base.TabularInline):
     """The excluded days, editable with the permissions of their calendar."""
 
     model = CalendarEntry

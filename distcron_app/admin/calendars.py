@@ -19,7 +19,7 @@ from distcron_app.admin.base import ProtectionMixin
 from distcron_app.admin.calendar_days import DayPage, EntryInline, entries_of_request
 from distcron_app.admin.editing import EditingMixin, save_key
 from distcron_app.admin.navigation import DashboardLinksMixin
-from distcron_app.admin.permissions import visible_rows
+from distcron_app.admin.permissions import permission_test, visible_rows
 from distcron_app.clock import utc_now
 from distcron_app.database.connection import on_commit
 from distcron_app.models import Calendar, CalendarEntry, Schedule
@@ -86,7 +86,7 @@ class CalendarAdmin(
         fieldsets: list[Any] = [(None, {"fields": [*calendar_forms.COLUMNS]})]
         if obj is not None:
             fieldsets[0][1]["fields"].append("used_shown")
-        if self._may_edit(request, obj):
+        if permission_test(self, request, "add" if obj is None else "change")(obj):
             description = _("Fill in one source and save. You then select the days to import.")
             classes = ["collapse"] if getattr(obj, "entry_count", 0) else []
             options = {
@@ -208,40 +208,23 @@ class CalendarAdmin(
         """Return no message, because the audit entry has the details."""
         return []
 
-    def log_addition(self, request: HttpRequest, obj: Calendar, message: Any) -> Any:
-        """Write nothing: ``save_related`` has written the audit entry and its LogEntry."""
-
-    def log_change(self, request: HttpRequest, obj: Calendar, message: Any) -> Any:
-        """Write nothing: ``save_related`` has written the audit entry and its LogEntry."""
-
     def log_deletions(self, request: HttpRequest, queryset: Any) -> Any:
         for calendar in queryset:
             before, _after = _differences(calendar_forms.snapshot(calendar), {})
             _audit(request, "delete", calendar, before=before)
 
-    def _may_edit(self, request: HttpRequest, obj: Calendar | None) -> bool:
-        if obj is None:
-            return self.has_add_permission(request)
-        return self.has_change_permission(request, obj)
-
 
 def _store(calendar: Calendar, events: list[Event], *, replace: bool) -> str:
     """Store imported events, and return the message for the user."""
     count = calendar.replace_entries(events) if replace else calendar.add_entries(events)
-    if replace and (kept := calendar.entries.count() - count) > 0:
-        note = _("Kept, because other objects refer to them: %d.") % kept
-        return f"{_imported(count)} {note}"
-    if count == len(events):
-        return _imported(count)
-    known = _("Already in the calendar: %d.") % (len(events) - count)
-    return f"{_imported(count)} {known}"
-
-
-def _imported(count: int) -> str:
-    message = ngettext(
+    text = ngettext(
         "%(count)d day or range imported.", "%(count)d days or ranges imported.", count
-    )
-    return message % {"count": count}
+    ) % {"count": count}
+    if replace and (kept := calendar.entries.count() - count) > 0:
+        text += " " + _("Kept, because other objects refer to them: %d.") % kept
+    elif count != len(events):
+        text += " " + _("Already in the calendar: %d.") % (len(events) - count)
+    return text
 
 
 def _differences(

@@ -29,13 +29,9 @@ lazy from distcron_app.operations.link_plans import Link, LinkRequest
 if TYPE_CHECKING:
     _ScheduleField = forms.ModelChoiceField[Schedule]
     _LinkForm = forms.ModelForm[ChainLink]
-    _LinkFormSet = forms.BaseInlineFormSet[ChainLink, Schedule, forms.ModelForm[ChainLink]]
-    _Inline = admin.TabularInline[ChainLink, Schedule]
 else:
     _ScheduleField = forms.ModelChoiceField
     _LinkForm = forms.ModelForm
-    _LinkFormSet = forms.BaseInlineFormSet
-    _Inline = base.TabularInline
 
 # A placeholder for the key of a new schedule until it is saved.
 _UNSAVED = ""
@@ -93,7 +89,7 @@ class LinkForm(_LinkForm):
             self.initial["follower"] = self.instance.follower
 
 
-class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
+class LinkFormSet(base.LabelledFormSet):
     """The formset that validates a schedule's links to its followers.
 
     ``ScheduleAdmin`` saves these links together with those of the "Runs after" field.
@@ -146,7 +142,9 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
         the links to this schedule. Otherwise ``ScheduleAdmin`` saves the links, together with those
         of the "Runs after" field.
         """
-        hooks = [name for name in dir(_LinkFormSet) if name.startswith(("save", "delete_"))]
+        hooks = [
+            name for name in dir(forms.BaseInlineFormSet) if name.startswith(("save", "delete_"))
+        ]
         has_hook = any(getattr(type(self), name) != getattr(LinkFormSet, name) for name in hooks)
         return has_hook or self.form.save is not LinkForm.save or self._is_incoming
 
@@ -212,7 +210,7 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
         return message % {"name": link.follower, "place": link.follower.defined_in}
 
 
-class LinkInline(_Inline):
+class LinkInline(base.TabularInline):
     """The schedules that this one triggers, editable with the schedule's permissions."""
 
     model = ChainLink

@@ -4,9 +4,9 @@ import functools
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
-from django.http import HttpRequest
 from django.urls import URLPattern, URLResolver, include, path
 
+from distcron_app.admin.read_only import ReadOnlyMixin
 from distcron_app.admin.tenants import PublicSchemaMixin
 from distcron_app.models import Dashboard
 from distcron_app.views.access import in_admin
@@ -18,7 +18,7 @@ else:
     _DashboardAdmin = admin.ModelAdmin
 
 
-class DashboardAdmin(PublicSchemaMixin, _DashboardAdmin):
+class DashboardAdmin(ReadOnlyMixin, PublicSchemaMixin, _DashboardAdmin):
     """A link in the admin index for users with ``view_dashboard``."""
 
     def get_urls(self) -> list[URLPattern | URLResolver]:  # type: ignore[override]
@@ -31,12 +31,3 @@ class DashboardAdmin(PublicSchemaMixin, _DashboardAdmin):
         mount = functools.partial(in_admin, site=self.admin_site)
         pages = [decorated(each, mount) for each in routes]
         return [path("", include((pages, "distcron"))), decorated(overview, mount)]
-
-    def has_add_permission(self, request: HttpRequest) -> bool:
-        return False
-
-    def has_change_permission(self, request: HttpRequest, obj: Dashboard | None = None) -> bool:
-        return False
-
-    def has_delete_permission(self, request: HttpRequest, obj: Dashboard | None = None) -> bool:
-        return False

@@ -150,6 +150,11 @@ class EditingMixin(AnyAdmin):
         _add_deleted(request, response)
         return response
 
+    def log_addition(self, request: HttpRequest, obj: Any, message: Any) -> Any:
+        """Write nothing: the save has written the audit entry and its LogEntry."""
+
+    log_change = log_addition
+
     def response_repeated(self, request: HttpRequest, entry: AuditEntry) -> HttpResponse:
         """Return the response to a submission that was already saved, with this audit entry."""
         messages.info(request, _("“%s” was already saved.") % entry.object_label)

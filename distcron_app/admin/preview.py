@@ -82,7 +82,7 @@ class Note:
     ``label`` is the button's text, and ``value`` encodes the form values that it sets.
     """
 
-    text: str
+    text: str = ""
     label: str = ""
     value: str = ""
 
@@ -315,16 +315,12 @@ def _suggest_fix(data: Mapping[str, Any], layout: Layout) -> Note | None:
     zone = data.get("timezone", "")
     if zone and not zone_clock_text(zone):
         nearest = nearest_zone(zone[:_MAX_ZONE_LENGTH])
-        return (
-            Note(text="", label=nearest, value=button_value({"timezone": nearest}))
-            if nearest
-            else None
-        )
+        return Note(label=nearest, value=button_value({"timezone": nearest})) if nearest else None
     expression = equivalent(data.get("cron", "").strip())
     if data.get("kind") != Schedule.Kind.CRON or not expression:
         return None
     value = button_value({"kind": Schedule.Kind.CRON, "cron": expression}, layout)
-    return Note(text="", label=_("Use %s") % expression, value=value)
+    return Note(label=_("Use %s") % expression, value=value)
 
 
 def _label(form: TimingForm, name: str) -> str:
@@ -430,10 +426,8 @@ def _dst_note(schedule: Schedule, now: datetime) -> str:
 
 def _midnight_notes(schedule: Schedule, instant: datetime, second_zone: tzinfo) -> list[str]:
     """Return a note if a run at midnight falls on another date in the second time zone."""
-    local, there = (
-        instant.astimezone(display.display_zone(schedule)),
-        instant.astimezone(second_zone),
-    )
+    local = instant.astimezone(display.display_zone(schedule))
+    there = instant.astimezone(second_zone)
     if (local.hour, local.minute) != (0, 0) or there.date() == local.date():
         return []
     params = {"local": _clock(local), "there": _clock(there)}

@@ -235,7 +235,10 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
         if run is None:
             return _("never")
         moment = display.instant(run.finished_at or run.due_at, display.display_zone(schedule))
-        return format_html("{} {}", self._outcome(schedule, run), moment)
+        state = display.state(run)
+        if schedule.may_view_runs:
+            state = display.link(run, state, site=self.admin_site.name)
+        return format_html("{} {}", state, moment)
 
     @admin.display(description=gettext_lazy("reason"))
     def state_note(self, schedule: Schedule) -> str:
@@ -463,12 +466,6 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
         if "_runonce" in request.POST and permission_test(self, request, "run")(schedule):
             schedule_actions.run_saved(request, schedule, save_key(request), self.admin_site.name)
 
-    def log_addition(self, request: HttpRequest, obj: Schedule, message: Any) -> Any:
-        """Write nothing: ``save_model`` has written the audit entry and its LogEntry."""
-
-    def log_change(self, request: HttpRequest, obj: Schedule, message: Any) -> Any:
-        """Write nothing: ``save_model`` has written the audit entry and its LogEntry."""
-
     # --- actions ---
 
     def get_urls(self) -> list[URLPattern]:
@@ -558,14 +555,14 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
         url = display.admin_url(Schedule, "preview", site=self.admin_site.name)
         if schedule is not None:
             url = f"{url}?schedule={schedule.pk}"
-        if request.method != "POST":
-            return {
-                "url": url,
-                "html": schedule and preview.render_stored(request, schedule, layout),
-            }
-        stored = None if schedule is None else Schedule.objects.filter(pk=schedule.pk).first()
-        visible = self._visible_parents(request)
-        return {"url": url, "html": preview.render(request, stored, layout, visible)}
+        if request.method == "POST":
+            stored = None if schedule is None else Schedule.objects.filter(pk=schedule.pk).first()
+            html: str | None = preview.render(
+                request, stored, layout, self._visible_parents(request)
+            )
+        else:
+            html = preview.render_stored(request, schedule, layout) if schedule else None
+        return {"url": url, "html": html}
 
     def _may_edit(self, request: HttpRequest, obj: Schedule | None) -> bool:
         """Return whether the user may add ``obj`` (if None) or edit it with the full form.
@@ -579,12 +576,6 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
     def _may_override(self, request: HttpRequest, obj: Schedule | None) -> bool:
         is_in_code = obj is not None and obj.is_in_code
         return is_in_code and self.has_change_permission(request, obj)
-
-    def _outcome(self, schedule: Any, run: Run) -> SafeString:
-        state = display.state(run)
-        if not schedule.may_view_runs:
-            return state
-        return display.link(run, state, site=self.admin_site.name)
 
 
 def _audit_own_links(request: HttpRequest, form: Any) -> None:

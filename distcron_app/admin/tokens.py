@@ -147,9 +147,6 @@ class TokenAdmin(EditingMixin, ProtectionMixin, AuditHistoryMixin, base.ModelAdm
         for token in queryset:
             self.delete_model(request, token)
 
-    def log_addition(self, request: HttpRequest, obj: ApiToken, message: Any) -> Any:
-        """Write nothing: the operation has written the audit entry and its LogEntry."""
-
     def log_deletions(self, request: HttpRequest, queryset: Any) -> Any:
         """Write nothing: the operation has written the audit entry and its LogEntry."""
 

@@ -11,7 +11,6 @@ from zoneinfo import ZoneInfo
 
 from django import template
 from django.conf import settings
-from django.templatetags import i18n
 from django.urls import NoReverseMatch
 from django.utils import formats
 from django.utils.html import format_html, format_html_join
@@ -50,9 +49,6 @@ lazy from distcron_app.queries.run_explanations import output, states, tasks, up
 register = template.Library()
 register.simple_tag(page_language, name="own_language")
 register.simple_tag(site_language)
-# Django's own tags, for project templates that rely on {% load distcron %} to provide them.
-register.tag("translate", i18n.do_translate)
-register.tag("blocktranslate", i18n.do_block_translate)
 
 _MINUTE = 60
 # Relative times are rounded to this step, because a finer one would change the ETag on every poll.
@@ -136,26 +132,21 @@ def timed_rows(context: template.Context, rows: Iterable[Any], zone: str) -> Saf
     tz, now = zone_or_default(_display_zone(context) or zone), context["now"]
     due, length, slow = _("Due"), _("Duration"), " · " + _("slow")
     runs = page_url("runs")
+    cells = []
+    for row in rows:
+        run, names = row.run, output.escape_control_characters(row.releases)
+        label = "" if run.state == "succeeded" else f" {run.get_state_display()}"
+        releases = row.releases and format_html('<span class="dc-sub">▲ {}</span>', names)
+        local = _format_local(run.due_at, tz, now)
+        at = _time_element(run.due_at, local, title=_format_utc(run.due_at))
+        took = duration(run.duration_seconds) + (slow if row.is_slow else "")
+        cells.append((f"{runs}{run.pk}/", run.pk, label, releases, due, at, length, took))
     return format_html_join(
         "",
         '<tr><th scope="row"><a href="{}">#{}</a>{}{}</th><td data-label="{}">{}</td>'
-        '<td class="dc-number" data-label="{}">{}{}</td></tr>',
-        (
-            (
-                f"{runs}{row.run.pk}/",
-                row.run.pk,
-                "" if row.run.state == "succeeded" else f" {row.run.get_state_display()}",
-                row.releases
-                and format_html(_RELEASES, output.escape_control_characters(row.releases)),
-                *(due, _absolute_time(row.run.due_at, tz, now)),
-                *(length, duration(row.run.duration_seconds), slow if row.is_slow else ""),
-            )
-            for row in rows
-        ),
+        '<td class="dc-number" data-label="{}">{}</td></tr>',
+        cells,
     )
-
-
-_RELEASES = '<span class="dc-sub">▲ {}</span>'
 
 
 @register.simple_tag(takes_context=True)
@@ -273,11 +264,6 @@ def next_run(context: template.Context, at: datetime | None, zone: str = "", day
         return instant(context, at, zone, day=day)
     time = instant(context, at, zone, age=False, day=day)
     return format_html('{} <span class="dc-sub">{}</span>', time, _("Held by maintenance mode."))
-
-
-@register.simple_tag
-def unserved_queue(queue: str, count: int) -> str:
-    return upcoming.describe_unserved_queue(queue, count)
 
 
 @register.simple_tag
@@ -469,13 +455,10 @@ def as_json(value: Any) -> str:
     )
 
 
-@register.filter
-def with_label(error: object, label: object) -> str:
-    return labelled_error(label, error)
-
-
 register.simple_tag(page_url, name="address")
 register.simple_tag(period_query)
+register.simple_tag(lambda *args: upcoming.describe_unserved_queue(*args), name="unserved_queue")
+register.filter("with_label", lambda error, label: labelled_error(label, error))
 register.filter("inert", lambda text: output.escape_control_characters(text))
 register.filter("node_label", lambda row: states.node_label(row))
 register.filter("node_among", lambda row, rows: states.node_name_among(row, rows))
@@ -506,10 +489,6 @@ def _time_element(at: datetime, text: str, *, title: str) -> SafeString:
     # tabindex lets a tap focus the time, which shows the title, without adding a tab stop.
     markup = '<time class="dc-time" tabindex="-1" datetime="{}" title="{}">{}</time>'
     return format_html(markup, iso, title, text)
-
-
-def _absolute_time(at: datetime, tz: tzinfo, now: datetime) -> SafeString:
-    return _time_element(at, _format_local(at, tz, now), title=_format_utc(at))
 
 
 def _format_utc(at: datetime) -> str:

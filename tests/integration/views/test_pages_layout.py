@@ -7,9 +7,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from django.contrib import admin
-from django.template import Context, Template
 from django.urls import reverse
-from django.utils import translation
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Calendar, Run, RunOutput, Schedule
@@ -152,11 +150,3 @@ def test_test_alert_button_requires_permission(admin_client, client):
     assert f"{url}?schedule={schedule.pk}" in admin_client.get(schedule.get_absolute_url()).text
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert url not in client.get("/cron/notifications/").text
-
-
-def test_load_distcron_provides_the_translation_tags():
-    source = (
-        '{% load distcron %}{% translate "Yes" %} {% blocktranslate %}No{% endblocktranslate %}'
-    )
-    with translation.override("id"):
-        assert Template(source).render(Context()) == "Ya Tidak"

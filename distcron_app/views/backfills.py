@@ -7,7 +7,7 @@ from typing import Any
 from distcron_app.models import Backfill, BackfillProgress, Run
 from distcron_app.queries.documents.backfills import masked_backfill_arguments
 from distcron_app.queries.history.run_search import run_page
-from distcron_app.queries.run_explanations.backfills import describe_backfill_pace
+from distcron_app.views.actions.results import describe_pace
 from distcron_app.views.lookups import backfill_or_404, schedule_or_404, zone_name
 from distcron_app.views.page import FAST_POLL_SECONDS, Page
 
@@ -57,11 +57,7 @@ class BackfillPage(Page):
                 if progress.states.get(state)
             ],
             "remaining": _time_left(progress, self.membership.now),
-            "concurrency": describe_backfill_pace(
-                overlap=backfill.overlap,
-                most_active=backfill.most_active,
-                per_minute=backfill.per_minute,
-            ),
+            "concurrency": describe_pace(backfill),
             "page": run_page(started),
         }
 

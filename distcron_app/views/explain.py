@@ -37,7 +37,8 @@ class ExplainPage(Page):
         name = request.GET.get("schedule", "")[:_MAX_KEY_LENGTH].strip()
         at = request.GET.get("at", "")[:MAX_DATETIME_LENGTH].strip()
         context: dict[str, Any] = {"schedule_query": name, "at": at}
-        schedule = schedule_or_404(kwargs["schedule_id"]) if kwargs else self._find(name)
+        named = Schedule.objects.select_related("calendar").filter(key=name)
+        schedule = schedule_or_404(kwargs["schedule_id"]) if kwargs else named.first()
         if schedule is None:
             return self.render_page(self.template, context | self._candidates(name))
         context |= {"schedule": schedule, "schedule_query": schedule.key}
@@ -47,9 +48,6 @@ class ExplainPage(Page):
         except ValueError as error:
             context["problem"], status = str(error), 400
         return self.render_page(self.template, context, status=status)
-
-    def _find(self, key: str) -> Schedule | None:
-        return Schedule.objects.select_related("calendar").filter(key=key).first()
 
     def _explain(self, schedule: Schedule, at: str) -> dict[str, Any]:
         may_audit = self.request.user.has_perm(audit.VIEW_PERMISSION)

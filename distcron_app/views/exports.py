@@ -3,7 +3,7 @@
 import csv
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator
-from datetime import UTC, datetime
+from datetime import datetime
 from itertools import chain, islice
 from typing import Any, ClassVar
 
@@ -15,7 +15,8 @@ from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs import registry
 from distcron_app.jobs.task_calls import shown_to
 from distcron_app.models import Run
-from distcron_app.queries.history.run_search import PAGE_SIZE, RunSearch
+from distcron_app.queries.history.run_search import PAGE_SIZE
+from distcron_app.queries.json_schema import iso
 from distcron_app.queries.run_explanations.states import node_name
 from distcron_app.views.page import Page
 
@@ -36,7 +37,9 @@ class RunsExport(Page):
         form = RunListFilters(request.GET)
         if not form.is_valid():
             return self.render_page("distcron_app/export_error.html", {"form": form}, status=400)
-        records = _records(request, _iter_runs(form.search()))
+        # Read page by page, so that no cursor stays open during a slow download.
+        runs = chain.from_iterable(form.search().all_pages())
+        records = _records(request, islice(runs, MAX_EXPORT_ROWS))
         # The first page is read now, while a database error can still become an error page.
         lines = self.lines(chain(list(islice(records, 1)), records))
         return StreamingHttpResponse(
@@ -96,11 +99,6 @@ def _records(request: HttpRequest, runs: Iterator[Run]) -> Iterator[dict[str, An
         yield record
 
 
-def _iter_runs(search: RunSearch) -> Iterator[Run]:
-    # Read page by page, so that no cursor stays open during a slow download.
-    return islice(chain.from_iterable(search.all_pages()), MAX_EXPORT_ROWS)
-
-
 # The columns have the same names as in the CLI's JSON output. Add new columns at the end, because
 # consumers may read them by position.
 _COLUMNS = (
@@ -121,13 +119,9 @@ def _serialize(run: Run) -> dict[str, Any]:
         "scheduled_at": run.instant,
     }
     values = {name: computed[name] if name in computed else getattr(run, name) for name in _COLUMNS}
-    return {name: _json_value(value) for name, value in values.items()}
-
-
-def _json_value(value: Any) -> Any:
-    if isinstance(value, datetime):
-        return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
-    return value
+    return {
+        name: iso(value) if isinstance(value, datetime) else value for name, value in values.items()
+    }
 
 
 def _csv_cell(value: Any) -> Any:

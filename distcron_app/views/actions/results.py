@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill, JobError, ScheduleBusy
 from distcron_app.forms.actions import PauseForm
 from distcron_app.forms.arguments import options_warning
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest
 from distcron_app.operations.batches import Batch
@@ -170,7 +170,7 @@ def _keep_results(batch: Batch, results: Iterable[Message]) -> None:
         del shown[_MAX_MESSAGES:]
 
 
-def describe_pace(request: BackfillRequest) -> str:
+def describe_pace(request: BackfillRequest | Backfill) -> str:
     return describe_backfill_pace(
         overlap=request.overlap, most_active=request.most_active, per_minute=request.per_minute
     )

@@ -1,5 +1,7 @@
 """List, read, start, cancel and retry runs."""
 
+from typing import Any, ClassVar
+
 from django.http import HttpRequest, HttpResponse
 
 from distcron_app.lifecycle import audit
@@ -93,7 +95,7 @@ class RunSchedule(ActionEndpoint):
 
 
 class CancelRun(ActionEndpoint):
-    action = actions.CANCEL_RUN
+    action: ClassVar[actions.Action[..., Any]] = actions.CANCEL_RUN
     operation_id = "cancel_run"
     response_schema = record(run=RUN, outcome=enum("cancelled", "asked", "asked_before"))
 
@@ -102,14 +104,10 @@ class CancelRun(ActionEndpoint):
         return json_response("cancel", run=RUN.serialize(run_or_404(run_id)), outcome=outcome)
 
 
-class ForceStop(ActionEndpoint):
+class ForceStop(CancelRun):
     action = actions.FORCE_STOP
     operation_id = "force_stop_run"
     response_schema = record(run=RUN, outcome=enum("forced"))
-
-    def post(self, request: HttpRequest, run_id: int) -> HttpResponse:
-        outcome = self.perform(self.action, run_or_404(run_id)).outcome
-        return json_response("cancel", run=RUN.serialize(run_or_404(run_id)), outcome=outcome)
 
 
 class RetryRun(ActionEndpoint):

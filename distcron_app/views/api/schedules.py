@@ -33,7 +33,13 @@ from distcron_app.transfer.upserts import SaveResult, upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input, json_response
-from distcron_app.views.api.schemas import Operation, field_schema, form_schema, optional
+from distcron_app.views.api.schemas import (
+    Operation,
+    closed_object,
+    field_schema,
+    form_schema,
+    optional,
+)
 from distcron_app.views.api.validation import field_problems
 
 _UPCOMING = 10
@@ -75,12 +81,7 @@ def schedule_body(*required: str) -> Schema:
         }
     else:
         properties |= {name: {"readOnly": True} for name in READ_ONLY_FIELDS}
-    return {
-        "type": "object",
-        "properties": properties,
-        "required": list(required),
-        "additionalProperties": False,
-    }
+    return closed_object(properties, required)
 
 
 def _column_schema(column: Any) -> Schema:

@@ -1,7 +1,7 @@
 """Helpers with which endpoints describe their requests and responses for OpenAPI."""
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from django import forms
@@ -54,16 +54,17 @@ def form_schema(form: type[forms.Form], *required: str) -> Schema:
     ``required`` names fields that are required regardless of the form.
     """
     fields = {name: field for name, field in form.base_fields.items() if name != "idempotency_key"}
-    return {
-        "type": "object",
-        "properties": {name: field_schema(field) for name, field in fields.items()},
-        "required": [
-            name
-            for name, field in fields.items()
-            if (field.required and not field.initial) or name in required
-        ],
-        "additionalProperties": False,
-    }
+    needed = (
+        name
+        for name, each in fields.items()
+        if (each.required and not each.initial) or name in required
+    )
+    return closed_object({name: field_schema(field) for name, field in fields.items()}, needed)
+
+
+def closed_object(properties: Mapping[str, Schema], required: Iterable[str]) -> Schema:
+    """Describe a request, which may have no other keys."""
+    return record(properties) | {"required": list(required), "additionalProperties": False}
 
 
 def field_schema(field: Any) -> Schema:

@@ -29,43 +29,31 @@ def describe_backfill_exclusions(
     *, existing: int, excluded: int, upcoming: int, outside: int, repeated: int
 ) -> Iterator[str]:
     """Describe the scheduled times in a backfill's range that are repeated or excluded."""
-    for count, text in (
-        (
-            repeated,
-            ngettext("%s of them already has a run.", "%s of them already have a run.", repeated),
-        ),
-        (
+    if repeated:
+        yield ngettext(
+            "%s of them already has a run.", "%s of them already have a run.", repeated
+        ) % group_digits(repeated)
+    if existing:
+        yield ngettext(
+            "Excluded: %s scheduled time that already has a run.",
+            "Excluded: %s scheduled times that already have a run.",
             existing,
-            ngettext(
-                "Excluded: %s scheduled time that already has a run.",
-                "Excluded: %s scheduled times that already have a run.",
-                existing,
-            ),
-        ),
-        (
+        ) % group_digits(existing)
+    if excluded:
+        yield ngettext(
+            "Excluded: %s scheduled time in the holiday calendar.",
+            "Excluded: %s scheduled times in the holiday calendar.",
             excluded,
-            ngettext(
-                "Excluded: %s scheduled time in the holiday calendar.",
-                "Excluded: %s scheduled times in the holiday calendar.",
-                excluded,
-            ),
-        ),
-        (
+        ) % group_digits(excluded)
+    if upcoming:
+        yield ngettext(
+            "Excluded: %s scheduled time that the scheduler has not processed yet.",
+            "Excluded: %s scheduled times that the scheduler has not processed yet.",
             upcoming,
-            ngettext(
-                "Excluded: %s scheduled time that the scheduler has not processed yet.",
-                "Excluded: %s scheduled times that the scheduler has not processed yet.",
-                upcoming,
-            ),
-        ),
-        (
+        ) % group_digits(upcoming)
+    if outside:
+        yield ngettext(
+            "Excluded: %s scheduled time outside the schedule's start and end.",
+            "Excluded: %s scheduled times outside the schedule's start and end.",
             outside,
-            ngettext(
-                "Excluded: %s scheduled time outside the schedule's start and end.",
-                "Excluded: %s scheduled times outside the schedule's start and end.",
-                outside,
-            ),
-        ),
-    ):
-        if count:
-            yield text % group_digits(count)
+        ) % group_digits(outside)

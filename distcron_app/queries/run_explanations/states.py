@@ -165,7 +165,8 @@ def _explain_state(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Expl
     if run.state in Run.ACTIVE_STATES:
         return _explain_active(run, now)
     if run.state == Run.State.QUEUED:
-        return _explain_queued(run, now, attempts)
+        blocker = _details(run).get("blocked_by") if run.reason == Run.Reason.OVERLAP else None
+        return Explanation(why=_describe_wait(run, now, attempts), blocked_by=_as_int(blocker))
     return _explain_finished(run)
 
 
@@ -481,45 +482,37 @@ def _explain_obstacle(run: Run, obstacle: Obstacle) -> Explanation | None:
     return None
 
 
-def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Explanation:
-    if run.reason == Run.Reason.RECOVERY and run.delivery == Schedule.Delivery.TRANSACTIONAL:
-        return Explanation(
-            why=_(
+def _describe_wait(run: Run, now: datetime, attempts: Sequence[Attempt]) -> str:
+    """Say why a run is queued."""
+    match run.reason:
+        case Run.Reason.RECOVERY if run.delivery == Schedule.Delivery.TRANSACTIONAL:
+            return _(
                 "The run was interrupted, and its writes to the scheduler's database were "
                 "rolled back. Waiting to run again."
             )
-        )
-    is_released = attempts and attempts[-1].reason == Run.Reason.RELEASED
-    if run.reason == Run.Reason.RECOVERY and is_released:
-        return Explanation(
-            why=_(
+        case Run.Reason.RECOVERY if attempts and attempts[-1].reason == Run.Reason.RELEASED:
+            return _(
                 "The lock was released manually during the run. Waiting to run again (“at "
                 "least once” delivery)."
             )
-        )
-    if run.reason == Run.Reason.RECOVERY:
-        return Explanation(
-            why=_("The node died during the run. Waiting to run again (“at least once” delivery).")
-        )
-    if run.reason == Run.Reason.AGAIN:
-        return Explanation(why=_("Retried manually. Waiting for a node."))
-    if run.reason == Run.Reason.RETRY:
-        return Explanation(
-            why=_("Attempt %(number)d failed: %(error)s Waiting to retry.")
-            % {"number": run.attempt, "error": escape_control_characters(run.shown_error)}
-        )
-    if run.reason == Run.Reason.CATCH_UP:
-        return Explanation(why=_("Waiting in line with other missed runs to catch up."))
+        case Run.Reason.RECOVERY:
+            return _(
+                "The node died during the run. Waiting to run again (“at least once” delivery)."
+            )
+        case Run.Reason.AGAIN:
+            return _("Retried manually. Waiting for a node.")
+        case Run.Reason.RETRY:
+            params = {"number": run.attempt, "error": escape_control_characters(run.shown_error)}
+            return _("Attempt %(number)d failed: %(error)s Waiting to retry.") % params
+        case Run.Reason.CATCH_UP:
+            return _("Waiting in line with other missed runs to catch up.")
+        case Run.Reason.OVERLAP:
+            return _("Waiting for an earlier run of this schedule to finish.")
     if run.waits_in_backfill:
-        return Explanation(why=_("Waiting in line in backfill %d.") % (run.backfill_id or 0))
-    if run.reason == Run.Reason.OVERLAP:
-        return Explanation(
-            why=_("Waiting for an earlier run of this schedule to finish."),
-            blocked_by=_as_int(_details(run).get("blocked_by")),
-        )
+        return _("Waiting in line in backfill %d.") % (run.backfill_id or 0)
     if run.is_jitter_pending and run.due_at > now:
-        return Explanation(why=_("Waiting: the start is delayed by start jitter."))
-    return Explanation(why=_("Waiting for a node."))
+        return _("Waiting: the start is delayed by start jitter.")
+    return _("Waiting for a node.")
 
 
 def _explain_finished(run: Run) -> Explanation:

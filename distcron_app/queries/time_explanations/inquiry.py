@@ -177,16 +177,11 @@ class Inquiry:
     @property
     def rule_edit(self) -> AuditEntry | None:
         """Return the audit entry of the first edit of the schedule's timing after the time."""
-        return next(
-            (
-                entry
-                for entry in self.entries
-                if entry.at > self.at
-                and entry.verb == AuditEntry.Verb.CHANGE
-                and _RULE_FIELDS.intersection(entry.after or {})
-            ),
-            None,
-        )
+        for entry in self.entries:
+            is_later_edit = entry.at > self.at and entry.verb == AuditEntry.Verb.CHANGE
+            if is_later_edit and _RULE_FIELDS.intersection(entry.after or {}):
+                return entry
+        return None
 
 
 def resolve_time(schedule: Schedule, rule: Timetable, when: datetime) -> ResolvedTime:

@@ -1,7 +1,6 @@
 """Explain a time without a run: not scheduled, paused, pruned, still due or in the future."""
 
 import dataclasses
-from collections.abc import Sequence
 from datetime import datetime
 
 from django.db.models import Max, Min
@@ -276,16 +275,14 @@ def explain_unscheduled(inquiry: Inquiry) -> TimeExplanation | None:
     if schedule.starts_at is not None and at < schedule.starts_at:
         detail = Detail("starts_at", _("schedule start"), schedule.starts_at)
         why = _("the time is before the schedule's start")
-        return _not_scheduled(inquiry, "before_start", why, (detail,))
+        return _not_scheduled(inquiry, "before_start", why, detail)
     if schedule.ends_at is not None and at > schedule.ends_at:
         detail = Detail("ends_at", _("schedule end"), schedule.ends_at)
         why = _("the time is after the schedule's end")
-        return _not_scheduled(inquiry, "after_end", why, (detail,))
-    excluded = schedule.excluded(at)
-    if excluded:
-        return _not_scheduled(
-            inquiry, "calendar", escape_control_characters(excluded), _calendar_details(schedule)
-        )
+        return _not_scheduled(inquiry, "after_end", why, detail)
+    if excluded := schedule.excluded(at):
+        why = escape_control_characters(excluded)
+        return _not_scheduled(inquiry, "calendar", why, *_calendar_details(schedule))
     return None
 
 
@@ -293,32 +290,25 @@ def _explain_mismatch(inquiry: Inquiry) -> TimeExplanation:
     inner, resolved = without_calendar(inquiry.rule), inquiry.time
     if not inquiry.schedule.has_timetable:
         why = str(inquiry.schedule.workload.without_timetable)
-        return _not_scheduled(inquiry, "no_timetable", why, ())
+        return _not_scheduled(inquiry, "no_timetable", why)
     if not resolved.skipped and inner.matches(resolved.at):
         why = _("the holiday calendar moves this date's runs to another day")
         evidence = (*_calendar_details(inquiry.schedule), *_nearest_times(inquiry))
-        return _not_scheduled(inquiry, "calendar_moved", why, evidence)
+        return _not_scheduled(inquiry, "calendar_moved", why, *evidence)
     if any(matches_local_time(part, resolved.wall) for part in parts(inner)):
         field = "gap" if resolved.skipped else "fold"
         value = f"{field} = {getattr(inquiry.schedule, field)}"
         policy = Detail("policy", _("current policy"), value)
-        return _not_scheduled(
-            inquiry, f"clock_{field}", _dst_reason(field), (policy, *_nearest_times(inquiry))
-        )
+        why = _("DST repeats this time, and the schedule runs at the other one")
+        if resolved.skipped:
+            why = _("DST skips this time, and the schedule does not run skipped times")
+        return _not_scheduled(inquiry, f"clock_{field}", why, policy, *_nearest_times(inquiry))
     params = {"rule": inquiry.schedule.in_words(), "zone": inquiry.schedule.timezone}
     why = _("the time does not match “%(rule)s” (%(zone)s)") % params
-    return _not_scheduled(inquiry, "not_in_rule", why, _nearest_times(inquiry))
+    return _not_scheduled(inquiry, "not_in_rule", why, *_nearest_times(inquiry))
 
 
-def _dst_reason(field: str) -> str:
-    if field == "gap":
-        return _("DST skips this time, and the schedule does not run skipped times")
-    return _("DST repeats this time, and the schedule runs at the other one")
-
-
-def _not_scheduled(
-    inquiry: Inquiry, code: str, why: str, details: Sequence[Detail]
-) -> TimeExplanation:
+def _not_scheduled(inquiry: Inquiry, code: str, why: str, *details: Detail) -> TimeExplanation:
     """Return the explanation that the time is not scheduled, because of ``why``.
 
     If the schedule was rescheduled since, the sentence speaks only of the current settings.

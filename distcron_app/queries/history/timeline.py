@@ -5,7 +5,7 @@ come from the totals, and only the failures are read from the runs.
 """
 
 import dataclasses
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -158,20 +158,18 @@ def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
     ids = [pk for pk, _key, _name in schedules]
     runs = Run.objects.filter(schedule_id__in=ids).order_by()
     bars = _bars(runs, Q(run__schedule__in=ids), time_range)
-    if bars is None:
-        periods = _counted_runs(runs, time_range)
-        rows = [Row(key=key, name=name, periods=periods.get(pk, ())) for pk, key, name in schedules]
-        return Timeline(
-            by="schedule", time_range=time_range, rows=rows, is_counted=True, has_more=has_more
-        )
-    by_schedule: dict[int | None, list[Bar]] = {}
-    for bar in bars:
-        by_schedule.setdefault(bar.schedule_id, []).append(bar)
+    is_counted = bars is None
+    periods = _counted_runs(runs, time_range) if is_counted else {}
+    by_schedule = defaultdict(list)
+    for bar in bars or ():
+        by_schedule[bar.schedule_id].append(bar)
     rows = [
-        Row(key=key, name=name, bars=_assign_lanes(by_schedule.get(pk, ())))
+        Row(key=key, name=name, bars=_assign_lanes(by_schedule[pk]), periods=periods.get(pk, ()))
         for pk, key, name in schedules
     ]
-    return Timeline(by="schedule", time_range=time_range, rows=rows, has_more=has_more)
+    return Timeline(
+        by="schedule", time_range=time_range, rows=rows, is_counted=is_counted, has_more=has_more
+    )
 
 
 def _bars(runs: RunQuerySet, attempts: Q, time_range: TimeRange) -> list[Bar] | None:
@@ -269,7 +267,7 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
     first = time_range.start - (time_range.start - EPOCH) % shortest
     totals = RunTotal.objects.filter(period=unit, start__gte=first, start__lt=time_range.end)
     columns = ("node_id", "start", "succeeded", "cancelled", "failed", "lost")
-    good, bad = Counter[_NodePeriod](), Counter[_NodePeriod]()
+    good, bad = Counter[tuple[UUID | None, int]](), Counter[tuple[UUID | None, int]]()
     # Nodes cannot count a manual retry or a lock release, so their totals stand in for the stored
     # failures only on days for which some have been pruned.
     pruned = pruned_failures(first.astimezone(UTC).date())
@@ -284,51 +282,39 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
         if node_id or (EPOCH + timedelta(seconds=number * seconds)).date() not in pruned:
             bad[node_id, number] = max(bad[node_id, number], count)
     names = _nodes({node_id for node_id, _number in bad})
-    by_name: dict[str, _Counts] = {name: {} for name in names.values()}
-    for (node_id, number), count in bad.items():
-        _add(by_name[names[node_id]], number, good[node_id, number], count)
+    counts = ((names[pk], number, good[pk, number], count) for (pk, number), count in bad.items())
+    periods = _periods(counts, seconds)
     rows = [
-        Row(key=name, name=name or _("Failures without a node"), periods=_periods(counts, seconds))
-        for name, counts in sorted(by_name.items())
+        Row(key=name, name=name or _("Failures without a node"), periods=periods.get(name, ()))
+        for name in sorted(set(names.values()))
     ]
     return Timeline(by="node", time_range=time_range, rows=rows, is_counted=True)
 
 
-def _counted_runs(runs: RunQuerySet, time_range: TimeRange) -> dict[int, Sequence[Period]]:
+def _counted_runs(runs: RunQuerySet, time_range: TimeRange) -> dict[int, list[Period]]:
     """Return the numbers of ended runs per period, by schedule id. An index covers the query."""
     seconds = (time_range.end - time_range.start) / _PERIODS // timedelta(seconds=1)
     ended = runs.filter(
         state__in=_ENDED, finished_at__gt=time_range.start, finished_at__lt=time_range.end
     )
-    counted = (
-        ended.order_by()  # type: ignore[misc]
-        .annotate(number=PeriodNumber("finished_at", seconds=seconds))
-        .values_list("schedule_id", "number", "state")
-        .annotate(Count("pk"))
+    number = PeriodNumber("finished_at", seconds=seconds)
+    counted = ended.order_by().values_list("schedule_id", number, "state").annotate(Count("pk"))
+    counts = (
+        (pk, number, 0, count) if state in Run.BROKEN_STATES else (pk, number, count, 0)
+        for pk, number, state, count in counted
     )
-    by_schedule: dict[int, _Counts] = {}
-    for schedule_id, number, state, count in counted:
-        bad = count if state in Run.BROKEN_STATES else 0
-        _add(by_schedule.setdefault(schedule_id, {}), number, count - bad, bad)
-    return {pk: _periods(counts, seconds) for pk, counts in by_schedule.items()}
+    return _periods(counts, seconds)
 
 
-# (total, failed or lost) by period number since the Unix epoch.
-type _Counts = dict[int, tuple[int, int]]
-_NodePeriod = tuple[UUID | None, int]
-
-
-def _add(counts: _Counts, number: int, good: int, bad: int) -> None:
-    count, failed = counts.get(number, (0, 0))
-    counts[number] = (count + good + bad, failed + bad)
-
-
-def _periods(counts: _Counts, seconds: int) -> list[Period]:
-    def instant(number: int) -> datetime:
-        return datetime.fromtimestamp(number * seconds, UTC)
-
-    return [
-        Period(start=instant(number), end=instant(number + 1), count=count, bad=bad)
-        for number, (count, bad) in sorted(counts.items())
-        if count
-    ]
+def _periods[K](counts: Iterable[tuple[K, int, int, int]], seconds: int) -> dict[K, list[Period]]:
+    """Add up (row, period number since the Unix epoch, other runs, failed or lost runs)."""
+    totals, failures = Counter[tuple[K, int]](), Counter[tuple[K, int]]()
+    for row, number, good, bad in counts:
+        totals[row, number] += good + bad
+        failures[row, number] += bad
+    periods, length = defaultdict(list), timedelta(seconds=seconds)
+    for (row, number), count in sorted(totals.items()):
+        if count:
+            start, bad = EPOCH + number * length, failures[row, number]
+            periods[row].append(Period(start=start, end=start + length, count=count, bad=bad))
+    return periods

@@ -3,7 +3,6 @@
 import dataclasses
 from collections import Counter
 from collections.abc import Mapping
-from datetime import timedelta
 from typing import Any
 
 from django.db import connections
@@ -30,7 +29,6 @@ from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 
 # Only this many of the newest notifications are searched for undelivered ones.
 _NOTIFICATIONS_READ = 10_000
-_RECENT = timedelta(hours=24)
 _MESSAGES = {
     "locks_unavailable": gettext_lazy("the lock backend is unavailable"),
     "no_nodes": gettext_lazy("no node is alive"),
@@ -146,7 +144,7 @@ def ping_locks() -> tuple[float | None, str]:
 
 def count_recent_failures() -> Counter[str]:
     """Count the lost and the failed runs of the last 24 hours, by state."""
-    runs = Run.objects.broken_since(DatabaseNow(-_RECENT)).monitored()
+    runs = Run.objects.broken_since(DatabaseNow(-RECENT_PERIOD)).monitored()
     return Counter(dict(runs.values_list("state").annotate(count=Count("pk"))))
 
 

@@ -180,10 +180,6 @@ class Overview:
         return len(self.claimed) - len(self.active)
 
     @property
-    def has_silent_nodes(self) -> bool:
-        return bool(self.silent_nodes)
-
-    @property
     def has_problem_rows(self) -> bool:
         """Return whether the "Needs attention" list has any rows."""
         of_schedules = (self.failing, self.broken, self.blocked, self.missed, self.many_overdue)
@@ -193,7 +189,7 @@ class Overview:
     @property
     def is_healthy(self) -> bool:
         """Return the headline's verdict, which is stricter than the health checks alone."""
-        return self.health.is_healthy and not self.has_problem_rows and not self.has_silent_nodes
+        return self.health.is_healthy and not self.has_problem_rows and not self.silent_nodes
 
 
 def overview(
@@ -206,7 +202,8 @@ def overview(
     recent = summarize_failures(now)
     outcomes = count_failures(failing_outcomes())
     failing = {each.schedule_id or 0: each.latest_run_id for each in outcomes}
-    tasks = _read_tasks() if summary.has_tasks else {}
+    task_states = Schedule.objects.of(TASKS).order_by().values_list("pk", "state")
+    tasks = dict(task_states) if summary.has_tasks else {}
     groups = _group_by_error(_without(recent, tasks), _without(outcomes, tasks), now)
     groups |= _failing_task_groups(recent, outcomes, tasks)
     success_ids = recent_success_ids(summary.counts["schedules"], _MAX_ROWS)
@@ -253,11 +250,6 @@ def overview(
         dropped=_dropped() if summary.has_chains else [],
         tasks=_task_totals(tasks, health, recent, calls, now),
     )
-
-
-def _read_tasks() -> dict[int, str]:
-    """Return each task's state by schedule id."""
-    return dict(Schedule.objects.of(TASKS).order_by().values_list("pk", "state"))
 
 
 def _task_totals(

@@ -262,13 +262,7 @@ class _Search:
                 if each.event == Event.PAUSED and each.at == at
             }
             if names := [name for name in audience[pk].of(Event.PAUSED) if name not in told]:
-                yield DetectedEvent(
-                    schedule_id=pk,
-                    event=Event.PAUSED,
-                    at=at,
-                    recipients=dict.fromkeys(names),
-                    ended_at=at,
-                )
+                yield _notice(pk, Event.PAUSED, at, names)
 
     def _ended_runs(
         self, *conditions: Q, triggers: Sequence[str] = Run.AUTOMATIC_TRIGGERS
@@ -327,14 +321,8 @@ class _Search:
             past = (each for each in history[pk] if each.cause == FAILED_BACKFILL)
             told = {each.recipient for each in past if each.facts__backfill == run.backfill_id}
             if names := [name for name in audience[pk].of(run.state) if name not in told]:
-                yield DetectedEvent(
-                    schedule_id=pk,
-                    event=run.state,
-                    at=run.finished_at,
-                    recipients=dict.fromkeys(names),
-                    ended_at=run.finished_at,
-                    run_id=run.pk,
-                    cause=FAILED_BACKFILL,
+                yield _notice(
+                    pk, run.state, run.finished_at, names, run_id=run.pk, cause=FAILED_BACKFILL
                 )
 
     def _failures(
@@ -621,15 +609,7 @@ class _Search:
                 if name not in told and (pk, name) not in exclude
             ]
             if names:
-                yield DetectedEvent(
-                    schedule_id=pk,
-                    event=Event.LATE,
-                    at=at,
-                    recipients=dict.fromkeys(names),
-                    ended_at=at,
-                    run_id=run_id,
-                    cause=cause,
-                )
+                yield _notice(pk, Event.LATE, at, names, run_id=run_id, cause=cause)
 
     def _audience(self, ids: Collection[int]) -> Mapping[int, _Audience]:
         """Return who is notified about each schedule."""
@@ -690,6 +670,14 @@ def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience])
     task_starts = {run.schedule_id: run.finished_at for run in calls}
     held = counted.keys() - reportable_failures(first_runs, limits, task_starts)
     return [run for run in failures if run.pk not in held]
+
+
+def _notice(pk: int, event: str, at: datetime, names: Iterable[str], **more: Any) -> DetectedEvent:
+    """Return an event that opens no alert, and so ends at once."""
+    recipients = dict.fromkeys(names)
+    return DetectedEvent(
+        schedule_id=pk, event=event, at=at, recipients=recipients, ended_at=at, **more
+    )
 
 
 def _ended_at(at: datetime, recovered_at: datetime | None) -> datetime | None:

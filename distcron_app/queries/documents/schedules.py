@@ -152,19 +152,14 @@ SCHEDULE = Document[ScheduleStatus](
 )
 
 
-class _Change(NamedTuple):
-    schedule: Schedule
-    is_changed: bool
-
-
-CHANGED_STATE = Document[_Change](
-    key=(STRING, lambda change: change.schedule.key),
-    state=(SCHEDULE_STATE, lambda change: change.schedule.state),
-    state_reason=(STRING, lambda change: change.schedule.state_reason),
-    state_by=(STRING, lambda change: change.schedule.state_by),
-    paused_until=(nullable(DATETIME), lambda change: iso(change.schedule.paused_until)),
-    changed=(BOOLEAN, lambda change: change.is_changed),
+_STATE = Document[Schedule](
+    key=(STRING, lambda schedule: schedule.key),
+    state=(SCHEDULE_STATE, lambda schedule: schedule.state),
+    state_reason=(STRING, lambda schedule: schedule.state_reason),
+    state_by=(STRING, lambda schedule: schedule.state_by),
+    paused_until=(nullable(DATETIME), lambda schedule: iso(schedule.paused_until)),
 )
+CHANGED_STATE = record(_STATE["properties"], changed=BOOLEAN)
 
 
 class _Occurrence(NamedTuple):
@@ -187,7 +182,7 @@ OCCURRENCE = Document[_Occurrence](
 
 def serialize_state(schedule: Schedule, is_changed: bool) -> dict[str, Any]:
     """Serialize a schedule's state after an action."""
-    return CHANGED_STATE.serialize(_Change(schedule, is_changed))
+    return _STATE.serialize(schedule) | {"changed": is_changed}
 
 
 def serialize_occurrence(schedule: Schedule, upcoming: UpcomingRun, zone: tzinfo) -> dict[str, Any]:

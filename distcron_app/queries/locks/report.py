@@ -255,7 +255,8 @@ def _build_report(
     locks = []
     for name in names:
         infos = {part: each.locks[name] for part, each in parts.items() if name in each.locks}
-        for level, level_infos in _assign_levels(infos, levels, owners.level_of(name)):
+        own_level = schedule.lock_level if (schedule := owners.schedules.get(name)) else ""
+        for level, level_infos in _assign_levels(infos, levels, own_level):
             locks.append(owners.describe(name, level, level_infos))
     order = (STUCK, EXPIRES, HEALTHY)
     return LockReport(
@@ -388,11 +389,6 @@ class _LockOwners:
             attempts={attempt_suffix(run.pk, run.fencing_token): run for run in active},
             now=now,
         )
-
-    def level_of(self, name: str) -> str:
-        """Return the level of the lock's schedule, or "" if it has no schedule."""
-        schedule = self.schedules.get(name)
-        return schedule.lock_level if schedule else ""
 
     def describe(self, name: str, level: str, infos: Mapping[str, LockInfo]) -> HeldLock:
         """Return the lock with its holder and health.

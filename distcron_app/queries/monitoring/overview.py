@@ -382,33 +382,22 @@ def _failures(
     now: datetime,
 ) -> list[ScheduleFailure]:
     """Return the failures, unresolved ones first, and then by descending number of schedules."""
-    failures = [
-        _failure(runs[pk], parts, newest.get(runs[pk].schedule_id or 0, ()), failing, now)
-        for pk, parts in groups.items()
-        if pk in runs
-    ]
+    failures = []
+    for pk, parts in groups.items():
+        if (run := runs.get(pk)) is None:
+            continue
+        recent = newest.get(run.schedule_id or 0, ())
+        later = [each.pk for each in recent if each.state == Run.State.SUCCEEDED and each.pk > pk]
+        age = now - min(each.first_at or now for each in parts)
+        failure = ScheduleFailure(
+            run=run,
+            error=parts[0].error,
+            count=sum(each.total for each in parts),
+            schedule_count=len({each.schedule_id for each in parts}),
+            days=next((days for days in PERIOD_DAYS if age <= timedelta(days)), PERIOD_DAYS[-1]),
+            consecutive=0 if later else count_consecutive_failures(recent),
+            is_open=run.schedule_id in failing,
+            recovery_run_id=min(later, default=None),
+        )
+        failures.append(failure)
     return sorted(failures, key=lambda each: (not each.consecutive, -each.schedule_count))
-
-
-def _failure(
-    run: Run,
-    parts: Sequence[ScheduleFailures],
-    newest: Sequence[BriefRun],
-    failing: Container[int | None],
-    now: datetime,
-) -> ScheduleFailure:
-    later = (
-        other.pk for other in newest if other.state == Run.State.SUCCEEDED and other.pk > run.pk
-    )
-    recovery_run_id = min(later, default=None)
-    age = now - min(each.first_at or now for each in parts)
-    return ScheduleFailure(
-        run=run,
-        error=parts[0].error,
-        count=sum(each.total for each in parts),
-        schedule_count=len({each.schedule_id for each in parts}),
-        days=next((days for days in PERIOD_DAYS if age <= timedelta(days)), PERIOD_DAYS[-1]),
-        consecutive=0 if recovery_run_id else count_consecutive_failures(newest),
-        is_open=run.schedule_id in failing,
-        recovery_run_id=recovery_run_id,
-    )

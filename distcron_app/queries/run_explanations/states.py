@@ -360,48 +360,35 @@ def _explain_overlap(run: Run, details: dict[str, Any]) -> Explanation:
 
 
 def _explain_lost(run: Run) -> Explanation:
-    params = {"node": node_name(run) or _("unknown")}
+    late = _("If the node is still alive, its late result will update this run.")
+    work = _("It is unknown whether the job completed its work.")
     if run.reason == Run.Reason.RELEASED:
-        why = (
-            _("The lock was released manually while the job was running on node %(node)s.") % params
-        )
+        cause = _("The lock was released manually while the job was running on node %(node)s.")
+        late = _("A late result from the node is rejected, but shown with the attempt.")
     elif was_killed(run):
-        why = _("Node %(node)s was stopped, and killed the job.") % params
+        cause = _("Node %(node)s was stopped, and killed the job.")
+        work, late = _("Its work may be half done."), shutdown_advice(run)
     elif run.reason == Run.Reason.SHUTDOWN or run.error == KILLED_IN_DRAIN:
-        why = _("Node %(node)s was stopped while the job was running.") % params
+        cause = _("Node %(node)s was stopped while the job was running.")
     elif run.reason == Run.Reason.WORKER_DIED:
-        why = _("The worker process on node %(node)s exited while the job was running.") % params
+        cause = _("The worker process on node %(node)s exited while the job was running.")
     else:
-        why = _("Node %(node)s stopped sending heartbeats while the job was running.") % params
-    is_transactional = run.delivery == Schedule.Delivery.TRANSACTIONAL
-    if is_transactional:
-        why += " " + _(
+        cause = _("Node %(node)s stopped sending heartbeats while the job was running.")
+    if run.delivery == Schedule.Delivery.TRANSACTIONAL:
+        work = _(
             "The job is transactional, so none of its writes to the scheduler's database "
             "were or will be committed."
         )
-    elif was_killed(run):
-        why += " " + _("Its work may be half done.")
-    else:
-        why += " " + _("It is unknown whether the job completed its work.")
-    why += " " + _why_not_recovered(run)
-    advice = (
-        _(
+        advice = _(
             "Retry the run if the work is still needed. Side effects outside the database "
             "may already have happened."
         )
-        if is_transactional
-        else _("Check whether the work was done. If not, run the schedule manually.")
-    )
-    if run.workload.has_calls and not is_transactional:
+    elif run.workload.has_calls:
         advice = _("Check whether the work was done. If not, retry the run.")
-    if was_killed(run):
-        return Explanation(why=why, advice=f"{advice} {shutdown_advice(run)}")
-    late = (
-        _("A late result from the node is rejected, but shown with the attempt.")
-        if run.reason == Run.Reason.RELEASED
-        else _("If the node is still alive, its late result will update this run.")
-    )
-    return Explanation(why=why, advice=f"{advice} {late}")
+    else:
+        advice = _("Check whether the work was done. If not, run the schedule manually.")
+    cause %= {"node": node_name(run) or _("unknown")}
+    return Explanation(why=f"{cause} {work} {_why_not_recovered(run)}", advice=f"{advice} {late}")
 
 
 def _why_not_recovered(run: Run) -> str:

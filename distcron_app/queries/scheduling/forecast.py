@@ -267,17 +267,12 @@ class Forecast:
 
     def by_hour(self, zone: tzinfo) -> list[tuple[datetime, int]]:
         """Return the counts by local hour in ``zone``. The first and last may be partial."""
-
-        def hour(entry: tuple[int, int]) -> tuple[datetime, timedelta | None]:
-            local = self._at(entry[0]).astimezone(zone)
-            return local.replace(minute=0, tzinfo=None), local.utcoffset()
-
-        return [
-            (self._at(minutes[0][0]), sum(count for _minute, count in minutes))
-            for minutes in (
-                list(group) for _hour, group in itertools.groupby(enumerate(self.counts), hour)
-            )
-        ]
+        minutes = ((self._at(minute), count) for minute, count in enumerate(self.counts))
+        hours = []
+        for _hour, group in itertools.groupby(minutes, lambda pair: local_hour(pair[0], zone)):
+            times, counts = zip(*group, strict=True)
+            hours.append((times[0], sum(counts)))
+        return hours
 
     @property
     def frequent(self) -> list[tuple[int, int]]:
@@ -353,6 +348,12 @@ def build_forecast(now: datetime, hours: int = 24) -> Forecast:
         starts={pk: each for pk, each in starts.items() if each.total},
         planned=planned,
     )
+
+
+def local_hour(at: datetime, zone: tzinfo) -> tuple[datetime, timedelta | None]:
+    """Return the local hour of a minute with its UTC offset, since DST can repeat an hour."""
+    local = at.astimezone(zone)
+    return local.replace(minute=0, tzinfo=None), local.utcoffset()
 
 
 def longest_wait(seconds: Iterable[float], slots: int) -> float:

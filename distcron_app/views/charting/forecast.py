@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Iterable, Sequence
-from datetime import datetime, timedelta, tzinfo
+from datetime import datetime, tzinfo
 
 from django.utils import formats
 from django.utils.html import escape, format_html, format_html_join
@@ -10,7 +10,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import period_query
-from distcron_app.queries.scheduling.forecast import Load
+from distcron_app.queries.scheduling.forecast import Load, local_hour
 from distcron_app.timetable.text.phrases import group_digits
 
 MINUTE_COLUMNS = [f"{minute:02}" for minute in range(0, 60, 5)]
@@ -100,12 +100,8 @@ def hour_rows(loads: Iterable[Load], tz: tzinfo) -> SafeString:
     A template loop is too slow for this many cells.
     """
 
-    def hour(load: Load) -> tuple[datetime, timedelta | None]:
-        local = load.start.astimezone(tz)
-        return local.replace(minute=0, tzinfo=None), local.utcoffset()
-
     rows = []
-    for (begin, _offset), group in itertools.groupby(loads, hour):
+    for (begin, _offset), group in itertools.groupby(loads, lambda x: local_hour(x.start, tz)):
         hour_loads = list(group)
         cells: dict[str, int | str] = {f":{five}": "" for five in MINUTE_COLUMNS}
         for load in hour_loads:

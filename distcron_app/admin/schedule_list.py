@@ -336,22 +336,16 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
         Their ``form`` attribute points to a separate form below the list, because the rows are
         already inside the change list's form, and forms cannot be nested.
         """
-        labelled = [(each, capfirst(str(each.action.label))) for each in available]
+        buttons = []
+        for each in available:
+            url, label = each.url(self.admin_site.name), capfirst(str(each.action.label))
+            content = format_html(_ICON, each.icon) if each.icon else label
+            buttons.append((url, schedule.pk, label, label, schedule.name, content))
         return format_html_join(
             "",
             '<button class="distcron-row-action" form="distcron-row-actions" formaction="{}" '
             'name="ids" value="{}" title="{}…" aria-label="{}: {}">{}</button>',
-            (
-                (
-                    each.url(self.admin_site.name),
-                    schedule.pk,
-                    label,
-                    label,
-                    schedule.name,
-                    format_html(_ICON, each.icon) if each.icon else label,
-                )
-                for each, label in labelled
-            ),
+            buttons,
         )
 
     # --- actions on a selection ---

@@ -83,21 +83,16 @@ class ForecastPage(Page):
         """
         slots, newest = self.membership.slots, newest_runs(list(schedules))
         medians = {pk: median_duration_seconds(runs) for pk, runs in newest.items()}
+        rows = []
+        for peak in peaks:
+            ids = peak.schedules
+            named = [
+                (schedules[pk], medians.get(pk)) for pk in ids[:_NAMES_PER_PEAK] if schedules[pk]
+            ]
+            more, is_over = max(0, len(ids) - _NAMES_PER_PEAK), 0 < slots < len(ids)
+            rows.append((peak, named, more, is_over, _wait_ms(peak, medians, slots)))
         return {
-            "peaks": [
-                (
-                    peak,
-                    [
-                        (schedules[pk], medians.get(pk))
-                        for pk in peak.schedules[:_NAMES_PER_PEAK]
-                        if schedules[pk]
-                    ],
-                    max(0, len(peak.schedules) - _NAMES_PER_PEAK),
-                    0 < slots < len(peak.schedules),
-                    _wait_ms(peak, medians, slots),
-                )
-                for peak in peaks
-            ],
+            "peaks": rows,
             "frequent": [
                 (schedules[pk], medians.get(pk), count)
                 for pk, count in frequent[:_MAX_FREQUENT]

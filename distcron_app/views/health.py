@@ -55,7 +55,6 @@ class HealthPage(Page):
         shown = sorted(merge_passed(findings), key=lambda finding: order.index(finding.level))
         return {
             "read_at": self.read_at(cached),
-            "findings": shown,
             "rows": [(finding, self._link(finding)) for finding in shown],
             "problem_count": sum(finding.level == PROBLEM for finding in findings),
             "warning_count": sum(finding.level == WARNING for finding in findings),

@@ -53,26 +53,15 @@ class NodeList(Endpoint):
     response_schema = NODE_LIST
 
     def get(self, request: HttpRequest) -> HttpResponse:
-        members = read_membership()
-        nodes = sorted((*members.live, *members.silent), key=lambda node: node.name)
-        hidden: dict[str, list[object]] = (
-            {} if self.has_perm("distcron.view_run") else {"finishing": []}
-        )
-        tasks = running_tasks()
-        return json_response(
-            "nodes",
-            nodes=[
-                serialize_node(
-                    node,
-                    members.now,
-                    is_paused=node.pk in members.paused,
-                    task_count=tasks[node.pk],
-                )
-                | hidden
-                for node in nodes
-            ],
-            **NODE_WARNINGS.serialize(members),
-        )
+        members, tasks, nodes = read_membership(), running_tasks(), []
+        may_view_runs = self.has_perm("distcron.view_run")
+        for node in sorted((*members.live, *members.silent), key=lambda node: node.name):
+            is_paused = node.pk in members.paused
+            item = serialize_node(node, members.now, is_paused=is_paused, task_count=tasks[node.pk])
+            if not may_view_runs:
+                item["finishing"] = []
+            nodes.append(item)
+        return json_response("nodes", nodes=nodes, **NODE_WARNINGS.serialize(members))
 
 
 class LockList(Endpoint):

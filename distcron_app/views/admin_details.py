@@ -35,7 +35,7 @@ def render(request: HttpRequest, row: Run | Attempt | Node, *, has_links: bool) 
         context["version"] = distcron_app.__version__
     if not has_links:
         # Each link and button depends on a permission, and only this one leads to neither.
-        can = {"view_output": context["can"]["view_output"]}
+        can = dict.fromkeys(context["can"], False) | {"view_output": context["can"]["view_output"]}
         context |= {"can": can, "can_retry": False, "can_run": False}
     return render_to_string("admin/distcron/_details.html", context, request)
 

@@ -25,6 +25,7 @@ BENCHMARKS: Mapping[str, int] = {
     "schedule_options": 6,
     "waiting_runs": 4,
     "task_backends": 8,
+    "task_loads": 7,
     "task_enqueues": 2,
     "task_backlogs": 3,
     "task_interfaces": 2,

@@ -17,6 +17,8 @@ from typing import Any
 
 from benchmarks.chart import Bar, alt_text, bar_chart
 from benchmarks.pages import MAIN_PAGES
+from benchmarks.queued.backends import PEERS
+from benchmarks.task_backends import HEADLINES, ON_DEFAULTS, REMOTE
 from benchmarks.verdicts import format_number
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -55,8 +57,18 @@ _SCHEDULER_ROWS = {
 }
 _TASK_ROWS = {
     "**distcron**": "distcron",
-    "django-ox, four threads in each worker": "django-ox",
-    "django-tasks-db": "django-tasks-db",
+    "distcron, default settings": ON_DEFAULTS,
+    "distcron, caller on another host": REMOTE,
+    **{peer: peer for peer in PEERS},
+}
+# The heading of each column, with its part, its figure and that figure's scale.
+_TASK_COLUMNS = {
+    "Tasks/s": ("drain", "per_second", 1),
+    "CPU time of `enqueue()` (ms)": ("enqueue", "cpu_us", 1e-3),
+    "Until the start (ms)": ("start", "start_ms", 1),
+    "Launch (s)": ("launch", "launch_s", 1),
+    "Idle statements a second": ("statements", "statements_a_second", 1),
+    "A schedule's delay beside 20,000 tasks (s)": ("flood", "worst_delay_s", 1),
 }
 _BACKLOG_ROWS = {
     '**distcron**, `overlap="allow"`': "allow",
@@ -255,13 +267,30 @@ def _waiting_runs(result: Result) -> str:
 
 
 def _django_tasks(result: Result) -> str:
-    parts, rows = result["parts"], []
+    """Return a row for each case that was measured, with empty cells for the parts that lack it."""
+    rows = []
     for label, case in _TASK_ROWS.items():
-        delay = parts["flood"].get(case, {}).get("worst_delay_s", "No schedules")
-        rate, start = parts["drain"][case]["per_second"], parts["start"][case]["start_ms"]
-        rows.append([label, parts["enqueue"][case]["cpu_us"] / 1000, rate, start, delay])
-    columns = ["CPU time of `enqueue()` (ms)", "Tasks/s", "Until the start (ms)"]
-    return _table(["System", *columns, "A schedule's delay beside 20,000 tasks (s)"], rows)
+        cells = [
+            figures[key] * scale if (figures := result["parts"].get(part, {}).get(case)) else ""
+            for part, key, scale in _TASK_COLUMNS.values()
+        ]
+        if any(cell != "" for cell in cells):
+            rows.append([label, *cells])
+    return _table(["System", *_TASK_COLUMNS], rows)
+
+
+def _task_ratios(result: Result) -> str:
+    rows = [
+        (
+            each["what"][0].upper() + each["what"][1:],
+            each["peer"],
+            f"{each['value']:.2f} ± {each['margin']:.2f}",
+            "Higher" if each["at_least"] else "Lower",
+        )
+        for each in result["target"]
+        if each["what"] in HEADLINES and each["limit"] is not None
+    ]
+    return _table(["Measurement", "Peer", "distcron ÷ peer", "Better if"], rows)
 
 
 def _limited_tasks(result: Result) -> str:
@@ -475,7 +504,11 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     },
     "schedule_options": {"schedule-options": _schedule_options},
     "waiting_runs": {"waiting-runs": _waiting_runs},
-    "task_backends": {"django-tasks": _django_tasks, "limited-tasks": _limited_tasks},
+    "task_backends": {
+        "django-tasks": _django_tasks,
+        "task-ratios": _task_ratios,
+        "limited-tasks": _limited_tasks,
+    },
     "celery_workers": {"celery": partial(_ranking, "Task", _CELERY_ROWS)},
     "databases": {"databases": _databases},
     "footprint": {

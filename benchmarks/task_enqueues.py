@@ -11,18 +11,16 @@ PostgreSQL's. The workers are frozen, the cases take turns, and a margin is two 
 """
 
 import contextlib
-import statistics
 from argparse import Namespace
-from collections.abc import Callable, Mapping
 from functools import partial
 
-from benchmarks.figures import Target, machine, paired_ratio
+from benchmarks.figures import machine
 from benchmarks.queued.backends import OURS
+from benchmarks.queued.rounds import Measured, Parts, alternate, ratio, run_parts
 from benchmarks.queued.sites import Site
 from benchmarks.queued.turns import Figures
-from benchmarks.reporting import read_options, report, show
+from benchmarks.reporting import read_options
 from benchmarks.servers import server_versions
-from benchmarks.task_backends import Measured, Rounds, _alternate, _means
 
 MAX_PEER_RATIO = 1.2
 MAX_UNIQUE_RATIO = 1.15
@@ -35,16 +33,8 @@ QUICK = {"rounds": 2, "calls": 100, "many": 500}
 
 def main() -> None:
     options = read_options(__doc__, SIZES, QUICK, list(PARTS))
-    if options.rounds < 2:
-        raise SystemExit("A margin needs --rounds of at least 2.")
     environment = machine(*([PEER] if options.peers else []), **server_versions())
-    parts, targets = {}, []
-    for name in options.targets:
-        rounds, own = PARTS[name](options)
-        parts[name] = {case: _means(figures) for case, figures in rounds.items()}
-        show(name, parts[name])
-        targets += own
-    report("task_enqueues", options, environment, {"parts": parts}, targets)
+    run_parts("task_enqueues", PARTS, options, environment)
 
 
 def measure_single(options: Namespace) -> Measured:
@@ -53,11 +43,13 @@ def measure_single(options: Namespace) -> Measured:
         cases = {OURS: turn, "unique": partial(turn, name="unique_numbered")}
         if options.peers:
             cases[PEER] = partial(_turn, stack.enter_context(Site(PEER).running()), options.calls)
-        rounds = _alternate(cases, options.rounds)
+        rounds = alternate(cases, options.rounds)
     what = "CPU time of enqueue()"
-    targets = [_ratio(f"{what} with unique=True", rounds, "unique", OURS, MAX_UNIQUE_RATIO)]
+    targets = [
+        ratio(f"{what} with unique=True", rounds, "unique", OURS, "cpu_us", MAX_UNIQUE_RATIO)
+    ]
     if options.peers:
-        targets.append(_ratio(what, rounds, OURS, PEER, MAX_PEER_RATIO))
+        targets.append(ratio(what, rounds, OURS, PEER, "cpu_us", MAX_PEER_RATIO))
     return rounds, targets
 
 
@@ -65,12 +57,12 @@ def measure_many(options: Namespace) -> Measured:
     with Site(OURS).running() as site:
         turn = partial(_turn, site, options.many)
         cases = {"enqueue_many()": partial(turn, at_once=True), "a loop": turn}
-        rounds = _alternate(cases, max(options.rounds // 3, 2))
+        rounds = alternate(cases, max(options.rounds // 3, 2))
     what = f"rate of {options.many:,} calls at once"
-    return rounds, [_ratio(what, rounds, "enqueue_many()", "a loop", MIN_MANY_RATIO, "per_second")]
+    return rounds, [ratio(what, rounds, "enqueue_many()", "a loop", "per_second", MIN_MANY_RATIO)]
 
 
-PARTS: Mapping[str, Callable[[Namespace], Measured]] = {
+PARTS: Parts = {
     "single": measure_single,
     "many": measure_many,
 }
@@ -85,24 +77,6 @@ def _turn(site: Site, count: int, name: str = "numbered", *, at_once: bool = Fal
     site.clear()
     seconds = {"cpu_us": caller + database, "caller_us": caller, "database_us": database}
     return {"per_second": count / elapsed} | {key: seconds[key] / count * 1e6 for key in seconds}
-
-
-def _ratio(
-    what: str, rounds: Rounds, ours: str, theirs: str, limit: float, key: str = "cpu_us"
-) -> Target:
-    own = [figures[key] for figures in rounds[ours]]
-    ratio, margin = paired_ratio(own, [figures[key] for figures in rounds[theirs]])
-    is_rate = key == "per_second"
-    return Target(
-        what=what,
-        value=ratio,
-        margin=margin,
-        limit=limit,
-        at_least=is_rate,
-        unit="/s" if is_rate else "µs",
-        peer=theirs,
-        ours=statistics.mean(own),
-    )
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
     python -m benchmarks.task_interfaces [--quick] [--rounds 10] [--peers 0] [part …]
 
-    result    get_result() of a successful task, beside django-ox and django-tasks-db
+    result    get_result() of a successful task, beside the peers that store results
     run_now   run_now() of a schedule with and without a concurrency limit, beside enqueue()
     list      schedulerctl list of --schedules with short histories, beside --tasks and none
 
@@ -26,7 +26,7 @@ from typing import Any
 from benchmarks.figures import Target, machine, paired_ratio
 from benchmarks.nodes import ROOT, exact_cpu_seconds
 from benchmarks.peers.running import Peer
-from benchmarks.queued.backends import BACKENDS, OURS, PEERS
+from benchmarks.queued.backends import BACKENDS, OURS
 from benchmarks.reporting import progress, read_options, report, show
 from benchmarks.servers import PostgresServer, server_versions
 
@@ -34,6 +34,7 @@ MAX_RESULT_RATIO = 2
 MAX_RUN_NOW_RATIO = 5
 MAX_LIST_RATIO = 1.2
 RUNS_PER_SCHEDULE = 5
+PEERS = [name for name, backend in BACKENDS.items() if backend.path and name != OURS]
 
 SIZES = {"rounds": 10, "peers": 1, "calls": 200, "schedules": 300, "tasks": 200_000}
 QUICK = {"rounds": 2, "calls": 50, "schedules": 30, "tasks": 2_000}

@@ -1,1 +1,1 @@
-"""The Django app of the ``task_backends`` benchmark. Every backend runs the same tasks."""
+"""The Django app of the benchmarks of tasks. Every backend runs the same tasks."""

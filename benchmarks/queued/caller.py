@@ -2,8 +2,11 @@
 
 It stays up, so that a measurement includes no start-up. Each line of its input names a function
 and its keyword arguments in JSON, and it answers with a line that has the result.
+
+The ``add_`` functions leave their transaction open, and ``commit()`` shows the workers their tasks.
 """
 
+import contextlib
 import json
 import os
 import sys
@@ -14,7 +17,7 @@ from typing import Any
 
 import django
 from django.apps import apps
-from django.db import transaction
+from django.db import connection, transaction
 from django.utils import timezone
 
 django.setup()
@@ -24,6 +27,7 @@ from benchmarks.queued.backends import BACKENDS  # noqa: E402
 from benchmarks.rows import copy_rows, execute  # noqa: E402
 
 _BACKEND = BACKENDS[os.environ["DISTCRON_BENCH_SYSTEM"]]
+_transactions = contextlib.ExitStack()
 
 
 def enqueue(count: int) -> float:
@@ -48,8 +52,9 @@ def enqueue_numbers(name: str, count: int, at_once: bool) -> tuple[float, float]
     return time.process_time() - before, time.perf_counter() - started
 
 
-def enqueue_timed() -> None:
-    tasks.timed.enqueue(time.time())
+def enqueue_timed(since: float | None = None) -> None:
+    """Enqueue a task that reports the seconds from now, or from a Unix time, to its start."""
+    tasks.timed.enqueue(time.time() if since is None else since)
 
 
 def add_due(count: int, task_count: int = 1) -> None:
@@ -57,11 +62,14 @@ def add_due(count: int, task_count: int = 1) -> None:
     _add(tasks.QUERIES[:task_count], count)
 
 
+def add_noops(count: int) -> None:
+    _add([tasks.noop], count)
+
+
 def add_limited(count: int, name: str, keys: int = 0) -> None:
     """Add a backlog of a task that has a limit, which is shared equally by its ``keys``."""
-    with transaction.atomic():
-        for arguments in [[key] for key in range(keys)] or [[]]:
-            _add([getattr(tasks, name)], count // (keys or 1), *arguments)
+    for arguments in [[key] for key in range(keys)] or [[]]:
+        _add([getattr(tasks, name)], count // (keys or 1), *arguments)
 
 
 def add_slow(count: int, seconds: float) -> None:
@@ -84,21 +92,40 @@ def add_paused(count: int) -> None:
     _add([tasks.PAUSED], count)
 
 
-def _add(originals: Sequence[Any], count: int, *arguments: object) -> None:
-    """Enqueue each task once, and copy the rows in SQL until there are about ``count``.
+def prepare_commit() -> tuple[str, int]:
+    """Do what would slow the commit down. Return the transaction's id, and the due tasks."""
+    execute("SET CONSTRAINTS ALL IMMEDIATE")
+    execute(f"ANALYZE {', '.join(_BACKEND.queue_tables)}")
+    # now() is the start of the transaction, which is before the tasks became due.
+    due = _BACKEND.due.replace("now()", "statement_timestamp()")
+    with connection.cursor() as cursor:
+        cursor.execute(
+            f"SELECT pg_current_xact_id()::xid::text, count(*) FROM {_BACKEND.table} WHERE {due}"
+        )
+        xid, count = cursor.fetchone()
+    return xid, count
 
-    The workers see the backlog all at once, and with current statistics.
-    """
+
+def commit() -> None:
+    _transactions.close()
+
+
+def _add(originals: Sequence[Any], count: int, *arguments: object) -> None:
+    """Enqueue each task once, and copy the rows in SQL until there are about ``count``."""
+    _transactions.enter_context(transaction.atomic())
+    if _BACKEND.ready_table:
+        # Each task has two rows, which dj-queue's own bulk call writes.
+        calls = [(task, arguments, {}) for task in originals] * (count // len(originals))
+        originals[0].get_backend().enqueue_all(calls)
+        return
     (model,) = (each for each in apps.get_models() if each._meta.db_table == _BACKEND.table)
     values = {name: f"r.{name} - n * interval '10 microseconds'" for name in _BACKEND.times}
     if _BACKEND.has_uuid:
         values["id"] = "gen_random_uuid()"
-    with transaction.atomic():
-        for task in originals:
-            task.enqueue(*arguments)
-        rows = model._default_manager.order_by(f"-{_BACKEND.order}")[: len(originals)]
-        copy_rows(rows, range(1, count // len(originals)), values)
-        execute(f"ANALYZE {_BACKEND.table}")
+    for task in originals:
+        task.enqueue(*arguments)
+    rows = model._default_manager.order_by(f"-{_BACKEND.order}")[: len(originals)]
+    copy_rows(rows, range(1, count // len(originals)), values)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""Settings for one backend of Django's tasks, with its defaults and persistent connections."""
+"""Settings for one task queue, with its defaults and persistent connections."""
 
 import os
 from pathlib import Path
 from typing import Any
 
-from benchmarks.queued.backends import BACKENDS, OURS
+from benchmarks.queued.backends import BACKENDS, DJ_QUEUE, OURS, OX, THREADS, WORKERS
 from project.service_urls import cache_settings, database_settings
 
 SYSTEM = os.environ["DISTCRON_BENCH_SYSTEM"]
@@ -15,7 +15,7 @@ USE_TZ = True
 INSTALLED_APPS = [
     "django.contrib.auth",
     "django.contrib.contenttypes",
-    BACKENDS[SYSTEM].path.partition(".")[0],
+    BACKENDS[SYSTEM].app,
     "benchmarks.queued",
 ]
 DATABASES = {"default": database_settings(os.environ["DATABASE_URL"], Path())}
@@ -23,8 +23,10 @@ DATABASES["default"].update(CONN_MAX_AGE=None, CONN_HEALTH_CHECKS=False)
 CACHES = cache_settings(os.environ["REDIS_URL"])
 MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 DISTCRON = {"LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"]}
-TASKS: dict[str, dict[str, Any]] = {"default": {"BACKEND": BACKENDS[SYSTEM].path}}
+TASKS: dict[str, dict[str, Any]] = {}
 
+if BACKENDS[SYSTEM].path:
+    TASKS["default"] = {"BACKEND": BACKENDS[SYSTEM].path}
 if SYSTEM == OURS:
     _POLICIES = {
         "*.unique_numbered": {"unique": True},
@@ -33,7 +35,9 @@ if SYSTEM == OURS:
         "*.one_per_key": {"concurrency_key": "line-{number}"},
     }
     TASKS["default"]["OPTIONS"] = {"POLICIES": _POLICIES}
-if HAS_SCHEDULE and SYSTEM != OURS:
+if SYSTEM == DJ_QUEUE:
+    TASKS["default"]["OPTIONS"] = {"workers": [{"processes": WORKERS, "threads": THREADS}]}
+if HAS_SCHEDULE and SYSTEM == OX:
     # django-ox queues a scheduled task with the others, so only a priority keeps it on time.
     _TICK = {"task": "benchmarks.queued.tasks.tick", "every": 1, "priority": 100}
     TASKS["default"]["OPTIONS"] = {"SCHEDULES": {"tick": _TICK}}

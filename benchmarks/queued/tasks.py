@@ -4,11 +4,16 @@ import os
 import time
 from typing import Any
 
-from django.tasks import task
+from django import tasks
 
+from benchmarks.counting import count_one
 from benchmarks.query import run_counted_query
+from benchmarks.queued.backends import PROCRASTINATE
+lazy from benchmarks.queued.procrastinate_tasks import Task
 
 QUERY_TASK_COUNT = 30
+
+task: Any = Task if os.environ["DISTCRON_BENCH_SYSTEM"] == PROCRASTINATE else tasks.task
 
 
 def _query_task(name: str) -> Any:
@@ -26,6 +31,11 @@ QUERIES = [_query_task(f"query_{number}") for number in range(QUERY_TASK_COUNT)]
 PAUSED = _query_task("paused")
 # The settings give these tasks their limits.
 LIMITED = [_query_task("one_at_a_time"), _query_task("four_at_a_time")]
+
+
+@task
+def noop() -> None:
+    count_one(os.environ["DISTCRON_BENCH_TRACE"])
 
 
 @task

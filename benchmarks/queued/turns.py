@@ -1,18 +1,14 @@
-"""The measurements of ``task_backends``. Each function gives one site a turn."""
+"""The measurements of tasks. Each function gives one site a turn."""
 
 import time
 from collections.abc import Mapping
 
-from benchmarks.queued.backends import OURS
 from benchmarks.queued.sites import Site
 
 type Figures = dict[str, float]
 
-# The shares of a backlog between which it is measured, while every worker is busy.
-_FIRST_SHARE, _LAST_SHARE = 0.1, 0.9
-_WARM_UP_SECONDS = 0.3
-_DRAIN_SECONDS = 1.5
 SLOW_TASK_SECONDS = 3
+_SETTLE_SECONDS = 0.5
 
 
 def enqueue(site: Site, calls: int) -> Figures:
@@ -24,6 +20,7 @@ def enqueue(site: Site, calls: int) -> Figures:
     statements = site.statement_count() - statements
     site.thaw()
     site.clear()
+    site.rest()
     servers = {name: seconds for name, seconds in used.items() if name not in ("node", "workers")}
     return {"statements": statements / calls, **_per_task({"caller": caller, **servers}, calls)}
 
@@ -31,26 +28,37 @@ def enqueue(site: Site, calls: int) -> Figures:
 def drain(
     site: Site, tasks: int, backlog: int, add: str = "add_due", **keywords: object
 ) -> Figures:
-    """Measure the first ``tasks`` of a backlog, or as many as run in a short time.
+    """Measure a backlog from its commit until the commit of the outcome number ``tasks``.
 
-    The caller's function ``add`` creates the backlog, with the ``keywords``.
+    The caller's function ``add`` creates the backlog, with the ``keywords``. The time includes the
+    wake-up and the first claim.
     """
-    done = site.executions()
-    site.call(add, count=backlog, **keywords)
-    site.thaw()
-    site.wait(lambda: site.executions() > done)
-    _wait_at_most(site, done + tasks * _FIRST_SHARE, _WARM_UP_SECONDS)
-    before, first, started = site.cpu_seconds(), site.executions(), time.perf_counter()
-    _wait_at_most(site, done + tasks * _LAST_SHARE, _DRAIN_SECONDS)
-    if first >= done + backlog * _LAST_SHARE:
-        raise SystemExit(f"The backlog of {backlog:,} tasks ran out. Increase --tasks.")
-    site.wait(lambda: site.executions() > first)
-    used, count, ended = _used(site, before), site.executions() - first, time.perf_counter()
+    site.get_ready()
+    batch = site.stage(add, backlog, **keywords)
+    tasks, done, before = min(tasks, batch.count), site.executions(), site.cpu_seconds()
+    site.commit()
+    # The counters cost the database nothing, so they are read first.
+    site.wait(lambda: site.executions() >= done + tasks)
+    seconds = site.seconds_to_outcome(batch, tasks)
+    used, count = _used(site, before), site.executions() - done
     site.clear()
-    if site.system != OURS:
-        # A peer's workers poll once a second. After a freeze, both find the next backlog at once.
-        site.freeze()
-    return {"per_second": count / (ended - started), **_per_task(used, count)}
+    site.rest()
+    return {"per_second": tasks / seconds, **_per_task(used, count)}
+
+
+def launch(site: Site) -> Figures:
+    """Measure the time from the workers' command to the first line of a task that is waiting."""
+    site.stop()
+    count = len(site.start_delays())
+    site.call("enqueue_timed", since=0)
+    launched_at = time.time()
+    site.launch()
+    site.wait_for_starts(count + 1)
+    site.clear()
+    # Another worker may still be starting, and could not stop gracefully before it has.
+    time.sleep(_SETTLE_SECONDS)
+    site.rest()
+    return {"launch_s": site.start_delays()[-1] - launched_at}
 
 
 def flood(site: Site, count: int, seconds: int, *, is_slow: bool) -> Figures:
@@ -58,9 +66,9 @@ def flood(site: Site, count: int, seconds: int, *, is_slow: bool) -> Figures:
     site.wait(site.has_ticked)
     done = site.executions()
     if is_slow:
-        site.call("add_slow", count=count, seconds=SLOW_TASK_SECONDS)
+        site.add("add_slow", count, seconds=SLOW_TASK_SECONDS)
     else:
-        site.call("add_due", count=count)
+        site.add("add_due", count)
     since = time.time()
     time.sleep(1)
     _wait_at_most(site, done + count, seconds - 1)
@@ -79,6 +87,16 @@ def idle(sites: Mapping[str, Site], seconds: int) -> dict[str, Figures]:
         parts = {f"{part}_s_an_hour": used for part, used in hourly.items()}
         figures[name] = {"cpu_s_an_hour": sum(hourly.values()), **parts}
     return figures
+
+
+def idle_statements(sites: Mapping[str, Site], seconds: int) -> dict[str, Figures]:
+    """Count the statements of all sites over the same time."""
+    before = {name: site.statement_count() for name, site in sites.items()}
+    time.sleep(seconds)
+    return {
+        name: {"statements_a_second": (site.statement_count() - before[name]) / seconds}
+        for name, site in sites.items()
+    }
 
 
 def _wait_at_most(site: Site, executions: float, seconds: float) -> None:

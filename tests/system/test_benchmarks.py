@@ -3,9 +3,13 @@
 import json
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
+
+from benchmarks.queued.backends import OURS
+from benchmarks.queued.sites import Site
 
 pytestmark = pytest.mark.tier("scale")
 
@@ -44,6 +48,18 @@ def test_workloads_reports_the_target_of_the_selected_cases() -> None:
     process = result["cases"]["process"]
     assert (process["lost"], process["doubled"]) == (0, 0)
     assert process["runs"] > 0
+
+
+def test_a_drain_includes_the_time_before_the_first_claim() -> None:
+    with Site(OURS).running() as site:
+        site.freeze()
+        batch = site.stage("add_due", 20)
+        site.call("commit")
+        time.sleep(1)  # the delay that is measured
+        site.thaw()
+        first, last = (site.seconds_to_outcome(batch, number) for number in (1, 20))
+    assert batch.count == 20
+    assert 1 <= first <= last
 
 
 def test_unknown_target_is_rejected_by_name() -> None:

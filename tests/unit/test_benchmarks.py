@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import footprint, schedule_options, schedulers, waiting, workloads
+from benchmarks import footprint, schedule_options, schedulers, task_backends, waiting, workloads
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.backlog import count_errors
 from benchmarks.bursts import burst_figures
@@ -28,6 +28,7 @@ from benchmarks.figures import (
 )
 from benchmarks.locks import quorum_targets, standard_targets
 from benchmarks.pages import counts_all_runs
+from benchmarks.queued.rounds import ratio
 from benchmarks.sampling import sample
 from benchmarks.scale import figures, verify_runs
 from benchmarks.statements import Statement, losers_statements, read_statements, shape
@@ -268,6 +269,33 @@ def test_the_scheduler_table_shows_unfinished_bursts_and_a_peers_errors() -> Non
     ]
     burst["django-q2"]["finished"] = 999
     assert "| over 2.0× |" in render({"schedulers": result})["schedulers"]
+
+
+def test_the_task_tables_show_what_was_measured_and_the_ratios_with_a_target() -> None:
+    rounds = {
+        "distcron": [{"per_second": 100.0}, {"per_second": 300.0}],
+        "dj-queue": [{"per_second": 200.0}, {"per_second": 200.0}],
+    }
+    targets = [
+        ratio(task_backends.QUERY_RATE, rounds, "distcron", "dj-queue", "per_second", limit)
+        for limit in (1.5, None)
+    ]
+    results = read_results(RESULTS)
+    parts = {
+        "drain": {"distcron": {"per_second": 200}, "dj-queue": {"per_second": 250}},
+        "start": {task_backends.REMOTE: {"start_ms": 500}},
+        "limited": results["task_backends"]["parts"]["limited"],
+    }
+    results["task_backends"] |= {"parts": parts, **verdict(targets)}
+    regions = render(results)
+    assert regions["django-tasks"].strip().splitlines()[2:] == [
+        "| **distcron** | 200 |  |  |  |  |  |",
+        "| distcron, caller on another host |  |  | 500 |  |  |  |",
+        "| dj-queue | 250 |  |  |  |  |  |",
+    ]
+    assert regions["task-ratios"].strip().splitlines()[2:] == [
+        "| Rate of query tasks on 16 slots | dj-queue | 1.00 ± 1.00 | Higher |"
+    ]
 
 
 def test_every_schedule_option_has_a_row() -> None:

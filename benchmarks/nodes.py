@@ -101,9 +101,9 @@ class Nodes:
             **self.overrides,
         }
 
-    def manage(self, *arguments: str) -> None:
-        """Run a management command and wait for it."""
-        self._run("manage.py", *arguments)
+    def manage(self, *arguments: str) -> str:
+        """Run a management command and return its output."""
+        return self._run("manage.py", *arguments)
 
     def call(self, function: str, *arguments: Any) -> Any:
         """Call a benchmark function in a Django subprocess and return its result.

@@ -5,13 +5,13 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
-from datetime import datetime
 from typing import Any
 
 import redis
 
 from benchmarks.backlog import Backlog, Backlogs
 from benchmarks.counting import executions, schedule_counts
+from benchmarks.databases import as_utc
 from benchmarks.figures import percentile
 from benchmarks.nodes import Nodes, exact_cpu_seconds
 from benchmarks.peers.queues import WORKERS, Figures
@@ -30,9 +30,11 @@ SELECT state, job, result, extract(epoch FROM finished_at)::float
 FROM distcron_run WHERE id > %s
 """
 _ENQUEUE = """
+import time
 from django.db import transaction
 from benchmarks.queued import tasks
 with transaction.atomic():
+    transaction.on_commit(lambda: print(time.time()))
     for _ in range({count}):
         tasks.{call}
 """
@@ -185,11 +187,11 @@ class TaskWorkload(Workload):
         self._nodes.drain()
 
     def burst(self) -> Figures:
-        """Return the time from the first claim to the last outcome."""
+        """Return the time from the commit of the tasks to the last outcome."""
         nodes, size = self._nodes, self._backlog.size
         self._bursts += 1
         last_id, before = self._value(_LAST_ID), self._cpu_seconds()
-        nodes.manage("shell", "--verbosity", "0", "--command", self._enqueue)
+        visible_at = float(nodes.manage("shell", "--verbosity", "0", "--command", self._enqueue))
         self._wait(lambda: executions(nodes.trace) >= self._bursts * size)
         self._wait(lambda: not self._value(_OPEN))
         cpu = {name: self._cpu_seconds()[name] - before[name] for name in ("node", "workers")}
@@ -197,12 +199,9 @@ class TaskWorkload(Workload):
         count = self._value(f"SELECT count(*) {runs}")
         if (count, executions(nodes.trace)) != (size, self._bursts * size):
             raise SystemExit("A task did not run and succeed exactly once.")
-        first, last = (
-            datetime.fromisoformat(str(self._value(f"SELECT {column} {runs}")))
-            for column in ("min(claimed_at)", "max(finished_at)")
-        )
+        last = as_utc(self._value(f"SELECT max(finished_at) {runs}"))
         return {
-            "burst_ms": (last - first).total_seconds() * 1000,
+            "burst_ms": (last.timestamp() - visible_at) * 1000,
             **{f"{name}_us": seconds / size * 1e6 for name, seconds in cpu.items()},
         }
 

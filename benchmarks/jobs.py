@@ -37,6 +37,14 @@ def noop() -> None:
 
 
 @job
+def timed_noop(context: JobContext) -> float:
+    """Like ``noop``, but return the seconds from the scheduled time to the job's first line."""
+    delay = time.time() - context.scheduled_at.timestamp()
+    count_one(os.environ["DISTCRON_BENCH_TRACE"])
+    return delay
+
+
+@job
 def hold(seconds: float) -> None:
     """Occupy a worker slot for ``seconds``."""
     time.sleep(seconds)

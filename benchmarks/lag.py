@@ -3,8 +3,8 @@
     python -m benchmarks.lag [--quick] [--rounds 5] [--schedules 1000] [--instants 100]
 
 Prints one JSON line. Three nodes run one burst of schedules per round, then a single schedule that
-is due every second. The delay is ``started_at - scheduled_at``. The same runs are checked for
-losses and duplicates.
+is due every second. The delay lasts from the scheduled time to the job's first line. The same runs
+are checked for losses and duplicates.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,7 +19,7 @@ LEAD_SECONDS = 12
 PERCENTS = (50, 99)
 
 _LAGS = """
-SELECT extract(epoch FROM r.started_at - r.scheduled_at)::float
+SELECT r.result
 FROM distcron_run r JOIN distcron_schedule s ON s.id = r.schedule_id
 WHERE s.name = %s AND r.state = 'succeeded'
 """
@@ -40,7 +40,7 @@ def main() -> None:
             name = f"round-{number}"
             at = next_start()
             nodes.add_schedules(
-                name, options.schedules, job="benchmarks.noop", kind="once", run_at=at
+                name, options.schedules, job="benchmarks.timed_noop", kind="once", run_at=at
             )
             together.append(start_delays(nodes, name, at))
         progress(f"one schedule for {options.instants} s")
@@ -49,7 +49,7 @@ def main() -> None:
         nodes.add_schedules(
             "alone",
             1,
-            job="benchmarks.noop",
+            job="benchmarks.timed_noop",
             kind="interval",
             interval_seconds=1,
             interval_anchor=first,

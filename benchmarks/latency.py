@@ -25,10 +25,8 @@ SCHEDULES_PER_INTERVAL = 5
 # For the setup of the schedules.
 LEAD_SECONDS = 15
 
-_RUNS = """
-SELECT state, extract(epoch FROM started_at - scheduled_at)::float FROM distcron_run
-WHERE scheduled_at IS NOT NULL
-"""
+# The job returns its delay, because ``started_at`` omits the round trip that stores it.
+_RUNS = "SELECT state, result FROM distcron_run WHERE scheduled_at IS NOT NULL"
 
 
 class Delay(NamedTuple):
@@ -114,7 +112,7 @@ def _add_schedules(nodes: Nodes, lock_level: str, seconds: int) -> datetime:
     """Create the schedules, and return the time after their last occurrence."""
     first = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=LEAD_SECONDS)
     end = first + timedelta(seconds=seconds - 1)
-    fields: Mapping[str, object] = {"job": "benchmarks.noop", "lock_level": lock_level}
+    fields: Mapping[str, object] = {"job": "benchmarks.timed_noop", "lock_level": lock_level}
     for interval in INTERVALS:
         nodes.add_schedules(
             f"every-{interval}",

@@ -10,7 +10,7 @@ import weakref
 from asgiref.sync import sync_to_async
 
 from benchmarks.counting import count_one, count_schedule
-from benchmarks.query import run_counted_query, run_query
+from benchmarks.query import run_query
 from distcron_app import JobContext, job
 
 HELD_BYTES = 2_000_000
@@ -85,12 +85,6 @@ def timed_sleep(context: JobContext) -> float:
     time.sleep(0.2)
     count_schedule(context.schedule_id)
     return delay
-
-
-@job
-def counted_query() -> None:
-    """Like ``query``, for many runs of one schedule."""
-    run_counted_query()
 
 
 @job(shared_loop=True)

@@ -74,8 +74,7 @@ _BACKLOG_ROWS = {
     '**distcron**, `overlap="allow"`': "allow",
     "distcron, `max_active=4`": "max-active",
     "distcron, one run at a time": "default",
-    "django-ox, four threads in each worker": "django-ox",
-    "django-tasks-db": "django-tasks-db",
+    **{peer: peer for peer in PEERS},
 }
 _DEPLOY_ROWS = {
     "**distcron** with `--hot-restart`": "distcron --hot-restart",
@@ -260,9 +259,9 @@ def _schedulers(result: Result) -> str:
 def _waiting_runs(result: Result) -> str:
     rows = []
     for label, case in _BACKLOG_ROWS.items():
-        figures = result["systems"][case]
-        long = result["systems"].get(f"{case}-long", {})
-        rows.append([label, figures["call_ms"], figures["per_second"], long.get("per_second", "")])
+        if figures := result["systems"].get(case):
+            long = result["systems"].get(f"{case}-long", {}).get("per_second", "")
+            rows.append([label, figures["call_ms"], figures["per_second"], long])
     return _table(["System", "One call (ms)", "Runs/s", "Runs/s, ten times the backlog"], rows)
 
 

@@ -153,7 +153,7 @@ def measure_launch(options: Namespace) -> Measured:
 
 def measure_statements(options: Namespace) -> Measured:
     with running(_systems(options, counts_statements=True)) as sites:
-        periods = [turns.idle_statements(sites, options.seconds) for _ in range(_half(options))]
+        periods = [turns.idle_statements(sites, options.seconds) for _ in range(options.rounds)]
     rounds = {name: [period[name] for period in periods] for name in sites}
     if OX not in sites:
         return rounds, []

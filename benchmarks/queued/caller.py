@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import django
@@ -25,6 +26,7 @@ django.setup()
 from benchmarks.queued import tasks  # noqa: E402
 from benchmarks.queued.backends import BACKENDS  # noqa: E402
 from benchmarks.rows import copy_rows, execute  # noqa: E402
+from benchmarks.sampling import median_call_ms  # noqa: E402
 
 _BACKEND = BACKENDS[os.environ["DISTCRON_BENCH_SYSTEM"]]
 _transactions = contextlib.ExitStack()
@@ -92,6 +94,34 @@ def add_paused(count: int) -> None:
     _add([tasks.PAUSED], count)
 
 
+def create_schedule(key: str, **options: Any) -> None:
+    """Create a schedule of the query job that runs only on request."""
+    from distcron_app import schedules
+
+    schedules.create_or_update(key, "query", None, **options)
+
+
+def add_requests(count: int, key: str) -> None:
+    """Add manual runs of a schedule."""
+    from distcron_app.models import Run
+
+    _transactions.enter_context(transaction.atomic())
+    # Copies of the last of these, which waits if the schedule has a limit.
+    first = [_request(key) for _ in range(5)]
+    copy_rows(Run.objects.filter(pk=first[-1].pk), range(count - len(first)), {})
+
+
+def time_calls(key: str = "") -> float:
+    """Return the milliseconds of a request for this schedule, or of enqueueing a task."""
+    return median_call_ms(partial(_request, key) if key else tasks.QUERIES[0].enqueue)
+
+
+def _request(key: str) -> Any:
+    from distcron_app import schedules
+
+    return schedules.run_now(key, queue_if_busy=True)
+
+
 def prepare_commit() -> tuple[str, int]:
     """Do what would slow the commit down. Return the transaction's id, and the due tasks."""
     execute("SET CONSTRAINTS ALL IMMEDIATE")
@@ -115,8 +145,8 @@ def _add(originals: Sequence[Any], count: int, *arguments: object) -> None:
     _transactions.enter_context(transaction.atomic())
     if _BACKEND.ready_table:
         # Each task has two rows, which dj-queue's own bulk call writes.
-        calls = [(task, arguments, {}) for task in originals] * (count // len(originals))
-        originals[0].get_backend().enqueue_all(calls)
+        repeated = list(originals) * (count // len(originals))
+        originals[0].get_backend().enqueue_all([(task, arguments, {}) for task in repeated])
         return
     (model,) = (each for each in apps.get_models() if each._meta.db_table == _BACKEND.table)
     values = {name: f"r.{name} - n * interval '10 microseconds'" for name in _BACKEND.times}

@@ -1,10 +1,11 @@
-"""The one-second schedule for distcron, which discovers this module."""
+"""The jobs for distcron, which discovers this module."""
 
 import time
 from datetime import timedelta
 
 from django.conf import settings
 
+from benchmarks.query import run_counted_query
 from distcron_app import every, job
 
 
@@ -13,5 +14,6 @@ def tick() -> float:
     return time.time()
 
 
+job(name="query")(run_counted_query)
 if settings.HAS_SCHEDULE:  # type: ignore[misc]
     job(schedule=every(timedelta(seconds=1)))(tick)

@@ -2,6 +2,7 @@
 
 import os
 import time
+from collections.abc import Callable
 from typing import Any
 
 from django import tasks
@@ -13,7 +14,8 @@ lazy from benchmarks.queued.procrastinate_tasks import Task
 
 QUERY_TASK_COUNT = 30
 
-task: Any = Task if os.environ["DISTCRON_BENCH_SYSTEM"] == PROCRASTINATE else tasks.task
+_SYSTEM = os.environ["DISTCRON_BENCH_SYSTEM"]
+task: Callable[[Callable[..., Any]], Any] = Task if _SYSTEM == PROCRASTINATE else tasks.task
 
 
 def _query_task(name: str) -> Any:

@@ -11,7 +11,7 @@ import contextvars
 import functools
 import os
 import shlex
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, cast
 
 from django.apps import apps
@@ -182,6 +182,6 @@ def connection_pool_sizes() -> dict[int, str]:
     sizes = {}
     for alias, database in connections.settings.items():
         pool = database["OPTIONS"].get("pool")
-        if isinstance(pool, dict) and pool.get("max_size"):
+        if isinstance(pool, Mapping) and pool.get("max_size"):
             sizes[pool["max_size"]] = alias
     return sizes

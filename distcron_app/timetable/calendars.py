@@ -37,15 +37,12 @@ _SHIFT_FIRST = DstPolicy(shifts=True, first_pass=True, second_pass=False)
 
 @dataclass(frozen=True, kw_only=True)
 class Exclusions:
-    """Excluded local days of ``timezone``: dates, weekdays (Monday = 1 to Sunday = 7), ranges.
+    """Excluded local days of ``timezone``: weekdays (Monday = 1 to Sunday = 7) and events.
 
-    Ranges include both ends. ``events`` are ranges with a name, as ``read_ical`` returns
-    them. Raise TimetableError for a weekday that is not 1 to 7 or a range that runs backwards.
+    Raise TimetableError for a weekday that is not 1 to 7.
     """
 
-    dates: frozenset[date] = frozenset()
     weekdays: frozenset[int] = frozenset()
-    ranges: tuple[tuple[date, date], ...] = ()
     timezone: str = "UTC"
     events: tuple[Event, ...] = ()
 
@@ -55,10 +52,6 @@ class Exclusions:
             if weekday not in range(1, 8):
                 message = _("Weekday %(weekday)r: must be from 1 (Monday) to 7 (Sunday).")
                 raise TimetableError("weekdays", message % {"weekday": str(weekday)[:40]})
-        for first, last in self.ranges:
-            if first > last:
-                message = _("Range %(first)s to %(last)s: the start must not be after the end.")
-                raise TimetableError("ranges", message % {"first": first, "last": last})
 
     def excluded(self, at: datetime) -> str:
         """Return the translated reason why a time is excluded, or ""."""
@@ -67,14 +60,10 @@ class Exclusions:
     def excluded_day(self, day: date) -> str:
         """Return the translated reason why a local date is excluded, or ""."""
         params: dict[str, object] = {"date": day.isoformat()}
-        event = self._named.covering(day)
-        if event is not None and event.summary:
-            return _("%(date)s is excluded: %(name)s") % (params | {"name": event.summary})
-        if day in self.dates:
-            return _("%(date)s is excluded") % params
-        found = event or self._ranges.covering(day)
-        if found is not None:
-            params |= {"first": found.first.isoformat(), "last": found.last.isoformat()}
+        if event := self._ranges.covering(day):
+            if event.summary:
+                return _("%(date)s is excluded: %(name)s") % (params | {"name": event.summary})
+            params |= {"first": event.first.isoformat(), "last": event.last.isoformat()}
             return _("%(date)s is excluded: %(first)s to %(last)s") % params
         if day.isoweekday() in self.weekdays:
             params["weekday"] = WEEKDAYS[day.weekday()]
@@ -83,12 +72,7 @@ class Exclusions:
 
     def allows(self, day: date) -> bool:
         """Return whether a local day is not excluded."""
-        return not (
-            day.isoweekday() in self.weekdays
-            or day in self.dates
-            or self._named.covering(day)
-            or self._ranges.covering(day)
-        )
+        return not (day.isoweekday() in self.weekdays or self._ranges.covering(day))
 
     def allowed(self, after: datetime, until: datetime) -> Iterator[tuple[datetime, datetime]]:
         """Split the range (after, until] by local day, and yield the parts on allowed days."""
@@ -105,12 +89,8 @@ class Exclusions:
         return as_utc(at).astimezone(zone(self.timezone)).date()
 
     @functools.cached_property
-    def _named(self) -> _DateRanges:
-        return _DateRanges(self.events)
-
-    @functools.cached_property
     def _ranges(self) -> _DateRanges:
-        return _DateRanges([Event(first, last, "") for first, last in self.ranges])
+        return _DateRanges(self.events)
 
 
 class _DateRanges:

@@ -26,21 +26,25 @@ def day(text: str) -> date:
     return date.fromisoformat(text)
 
 
+def unnamed(first: str, last: str = "") -> Event:
+    return Event(day(first), day(last or first), "")
+
+
 class TestExclusions:
     CALENDAR = Exclusions(
-        dates=frozenset({day("2026-12-31")}),
         weekdays=frozenset({7}),
-        ranges=((day("2026-12-24"), day("2026-12-26")), (day("2026-12-20"), day("2027-01-02"))),
         timezone="Asia/Jakarta",
-        events=(Event(day("2026-12-25"), day("2026-12-25"), "Natal"),),
+        events=(
+            Event(day("2026-12-25"), day("2026-12-25"), "Natal"),
+            unnamed("2026-12-26", "2027-01-02"),
+        ),
     )
 
     @pytest.mark.parametrize(
         ("on", "reason"),
         [
             ("2026-12-25", "2026-12-25 is excluded: Natal"),
-            ("2026-12-31", "2026-12-31 is excluded"),
-            ("2026-12-28", "2026-12-28 is excluded: 2026-12-20 to 2027-01-02"),
+            ("2026-12-28", "2026-12-28 is excluded: 2026-12-26 to 2027-01-02"),
             ("2026-12-13", "2026-12-13 is excluded: every Sunday"),
             ("2026-12-19", ""),
             ("2027-01-04", ""),
@@ -56,10 +60,10 @@ class TestExclusions:
 
     def test_a_short_range_does_not_hide_a_long_one(self) -> None:
         found = Exclusions(
-            ranges=(
-                (day("2026-01-01"), day("2026-12-31")),
-                (day("2026-02-01"), day("2026-02-02")),
-                (day("2026-03-01"), day("2026-03-02")),
+            events=(
+                unnamed("2026-01-01", "2026-12-31"),
+                unnamed("2026-02-01", "2026-02-02"),
+                unnamed("2026-03-01", "2026-03-02"),
             )
         )
         assert not found.allows(day("2026-06-01"))
@@ -69,11 +73,6 @@ class TestExclusions:
         ("given", "field", "terms"),
         [
             ({"weekdays": frozenset({0})}, "weekdays", ["'0'", "1", "7"]),
-            (
-                {"ranges": ((day("2026-02-01"), day("2026-01-01")),)},
-                "ranges",
-                ["2026-02-01", "2026-01-01", "after"],
-            ),
             ({"timezone": "Mars/Base"}, "timezone", ["Unknown", "'Mars/Base'"]),
         ],
     )
@@ -126,7 +125,7 @@ class TestExcluding:
 
     def test_run_moved_into_a_gap_runs_right_after_it(self) -> None:
         saturday = Cron(expression="30 2 * * 6", timezone=NEW_YORK)
-        free = Exclusions(dates=frozenset({day("2026-03-07")}), timezone=NEW_YORK)
+        free = Exclusions(events=(unnamed("2026-03-07"),), timezone=NEW_YORK)
         rule = Excluding(timetable=saturday, exclusions=free, action="next")
         assert rule.next_after(utc("2026-03-06")) == utc("2026-03-08T07:00")
 
@@ -137,12 +136,12 @@ class TestExcluding:
 
     def test_run_moved_into_a_fold_runs_once(self) -> None:
         saturday = Cron(expression="30 1 * * 6", timezone=NEW_YORK)
-        free = Exclusions(dates=frozenset({day("2026-10-31")}), timezone=NEW_YORK)
+        free = Exclusions(events=(unnamed("2026-10-31"),), timezone=NEW_YORK)
         rule = Excluding(timetable=saturday, exclusions=free, action="next")
         assert listed(rule, "2026-10-31", "2026-11-03") == ["2026-11-01T05:30"]
 
     def test_no_allowed_day_within_a_year_gives_no_time(self) -> None:
-        years = Exclusions(ranges=((day("2026-01-01"), day("2028-12-31")),))
+        years = Exclusions(events=(unnamed("2026-01-01", "2028-12-31"),))
         rule = Excluding(
             timetable=Once(at=utc("2026-11-29T10:00")), exclusions=years, action="next"
         )
@@ -228,10 +227,11 @@ def test_moved_occurrences_match_a_naive_implementation(
             base = Union((base, Interval(seconds=40_000, anchor=utc("2000-01-01T00:00:07"))))
         around = [(centre + timedelta(days=offset)).date() for offset in range(-12, 12)]
         first = pick.choice(around)
+        events = [Event(each, each, "") for each in pick.sample(around, 6)]
+        events.append(Event(first, first + timedelta(days=pick.randint(0, 5)), ""))
         excluded = Exclusions(
-            dates=frozenset(pick.sample(around, 6)),
+            events=tuple(events),
             weekdays=frozenset(pick.sample(range(1, 8), pick.randint(0, 2))),
-            ranges=((first, first + timedelta(days=pick.randint(0, 5))),),
             timezone=zone,
         )
         rule = Excluding(timetable=base, exclusions=excluded, action=action)

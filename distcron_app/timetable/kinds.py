@@ -198,9 +198,12 @@ class Never(Timetable):
 
 @dataclass(frozen=True, slots=True)
 class Union(Timetable):
-    """The occurrences of all ``rules``, without duplicates."""
+    """The occurrences of a schedule's cron expressions, without duplicates.
 
-    rules: tuple[Timetable, ...]
+    All ``rules`` have the same time zone and DST policy.
+    """
+
+    rules: tuple[Cron, ...]
 
     def next_after(self, after: datetime) -> datetime | None:
         found = (rule.next_after(after) for rule in self.rules)
@@ -211,22 +214,12 @@ class Union(Timetable):
         return max((occurrence for occurrence in found if occurrence is not None), default=None)
 
     def count(self, start: datetime, end: datetime) -> int:
-        """Count the occurrences in (start, end]: by day if ``is_plain``, otherwise one by one."""
-        if not self.is_plain:
-            return sum(1 for _instant in self.between(start, end))
+        """Count the occurrences in (start, end], in time proportional to the days covered."""
+        first, last = epoch_seconds(start), epoch_seconds(end)
         return sum(
-            _count_distinct(
-                group,
-                epoch_seconds(start - microseconds * MICROSECOND),
-                epoch_seconds(end - microseconds * MICROSECOND),
-            )
-            for microseconds, group in parts_by_fraction(self).items()
+            _mark_seconds(self.rules, since, min(since + _DAY, last)).count(1)
+            for since in range(first, last, _DAY)
         )
-
-    @property
-    def is_plain(self) -> bool:
-        """Whether all rules are cron expressions, calendar intervals, intervals or one-offs."""
-        return all(isinstance(rule, (WallTimetable, Interval, Once)) for rule in parts(self))
 
 
 def as_utc(at: datetime) -> datetime:
@@ -283,47 +276,13 @@ def _policy(gap: str, fold: str) -> DstPolicy:
     )
 
 
-def parts(timetable: Timetable) -> Iterator[Timetable]:
-    """Yield the rules of a union recursively, or any other timetable itself."""
-    if isinstance(timetable, Union):
-        for rule in timetable.rules:
-            yield from parts(rule)
-    else:
-        yield timetable
+def parts(timetable: Timetable) -> tuple[Timetable, ...]:
+    """Return the rules of a union, or any other timetable itself."""
+    return timetable.rules if isinstance(timetable, Union) else (timetable,)
 
 
-def parts_by_fraction(timetable: Timetable) -> dict[int, list[Timetable]]:
-    """Group a union's rules by the microsecond part of their occurrences.
-
-    Occurrences from different groups never coincide.
-    """
-    groups: dict[int, list[Timetable]] = {}
-    for rule in parts(timetable):
-        groups.setdefault(_fraction(rule), []).append(rule)
-    return groups
-
-
-def _fraction(rule: Timetable) -> int:
-    """Return the microsecond part that all of a rule's occurrences share."""
-    if isinstance(rule, Interval):
-        return as_utc(rule.anchor).microsecond
-    return as_utc(rule.at).microsecond if isinstance(rule, Once) else 0
-
-
-def _count_distinct(rules: list[Timetable], start: int, end: int) -> int:
-    if len(rules) == 1:
-        rule = rules[0]
-        shift = _fraction(rule) * MICROSECOND
-        first, last = (EPOCH + timedelta(seconds=second) + shift for second in (start, end))
-        return rule.count(first, last)
-    return sum(
-        mark_seconds(rules, since, min(since + _DAY, end)).count(1)
-        for since in range(start, end, _DAY)
-    )
-
-
-def mark_seconds(rules: Iterable[Timetable], start: int, end: int) -> bytearray:
-    """Return a byte for each second from start + 1 to end: 1 where a rule has an occurrence."""
+def _mark_seconds(rules: Iterable[Timetable], start: int, end: int) -> bytearray:
+    """Return a byte for each second from start + 1 to end: 1 where a repeating rule occurs."""
     marks = bytearray(end - start)
     by_phase: dict[int, int] = {}
     for rule in rules:
@@ -341,8 +300,6 @@ def mark_seconds(rules: Iterable[Timetable], start: int, end: int) -> bytearray:
             anchor = epoch_seconds(rule.anchor) - start - 1
             first = anchor if anchor >= 0 else anchor % rule.seconds
             marks[first :: rule.seconds] = b"\x01" * len(range(first, end - start, rule.seconds))
-        elif isinstance(rule, Once) and start < epoch_seconds(rule.at) <= end:
-            marks[epoch_seconds(rule.at) - start - 1] = 1
     return marks
 
 
@@ -361,8 +318,8 @@ def have_same_times(one: Timetable, other: Timetable, now: datetime) -> bool:
 def _agree_from(one: Timetable, other: Timetable, first: datetime) -> bool:
     if isinstance(one, Once) or isinstance(other, Once):
         return one.next_after(first) == other.next_after(first)
-    ones, others, start = list(parts(one)), list(parts(other)), epoch_seconds(first)
+    ones, others, start = parts(one), parts(other), epoch_seconds(first)
     return all(
-        mark_seconds(ones, day, day + _DAY) == mark_seconds(others, day, day + _DAY)
+        _mark_seconds(ones, day, day + _DAY) == _mark_seconds(others, day, day + _DAY)
         for day in range(start, start + _COMPARED_DAYS * _DAY, _DAY)
     )

@@ -4,7 +4,7 @@ import calendar
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
-from typing import Any
+from typing import Any, cast
 
 from django.utils.translation import gettext_lazy as _
 
@@ -36,7 +36,6 @@ from distcron_app.timetable.zones import check_timezone
 
 KINDS = ("cron", "calendar", "interval", "once", "manual")
 MAX_INTERVAL_SECONDS = 31_536_000  # 365 days
-MAX_RULES = 20  # per union
 MAX_CALENDAR_EVERY = {"days": 3660, "weeks": 520, "months": 120}  # ten years
 
 # The range of days, counted from 1970, in which a cron expression must match a date to be valid. A
@@ -146,15 +145,9 @@ def build(
 
 
 def union(rules: Iterable[Timetable]) -> Timetable:
-    """Combine the distinct rules into one timetable. A single rule is returned unchanged.
-
-    Raise TimetableError if there are none or more than MAX_RULES.
-    """
-    distinct = tuple(dict.fromkeys(rules))
-    if 1 <= len(distinct) <= MAX_RULES:
-        return distinct[0] if len(distinct) == 1 else Union(distinct)
-    message = _("Enter from 1 to %(largest)d cron expressions, not %(count)d.")
-    raise TimetableError("rules", message % {"count": len(distinct), "largest": MAX_RULES})
+    """Combine the distinct cron rules of a schedule. A single rule is returned unchanged."""
+    distinct = cast("tuple[Cron, ...]", tuple(dict.fromkeys(rules)))
+    return distinct[0] if len(distinct) == 1 else Union(distinct)
 
 
 def runs_left(max_runs: int | None, runs_so_far: int) -> int | None:

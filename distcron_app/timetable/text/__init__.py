@@ -14,7 +14,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
 
 from distcron_app.text.language import in_own_language
-from distcron_app.timetable import kinds
 from distcron_app.timetable import zones as time_zones
 from distcron_app.timetable.calendars import Excluding
 from distcron_app.timetable.fields import fields
@@ -61,8 +60,7 @@ _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
 def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
     """Return a short description without a final period.
 
-    A one-off time is shown in ``timezone``. Wall-clock rules use their own zone, which is named
-    only if the rules of a union have different zones.
+    A one-off time is shown in ``timezone``. Wall-clock rules use their own zone, without naming it.
     """
     if isinstance(timetable, Cron):
         return _with_dst_policy(_cron_sentence(outline(timetable.expression)), timetable)
@@ -75,7 +73,7 @@ def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
     if isinstance(timetable, Never):
         return _("Manually or after another schedule")
     if isinstance(timetable, Union):
-        return _union_sentence(timetable, timezone)
+        return _union_sentence(timetable)
     if isinstance(timetable, Excluding):
         return _excluding_sentence(timetable, timezone)
     raise TypeError(f"Timetable {timetable!r}: unsupported type.")
@@ -151,18 +149,10 @@ def _calendar_frequency(timetable: CalendarInterval) -> str:
     return one if count == 1 else many % {"count": count}
 
 
-def _union_sentence(timetable: Union, timezone: str) -> str:
-    rules = list(kinds.parts(timetable))
+def _union_sentence(timetable: Union) -> str:
     if joined := _joined(timetable):
         return _with_dst_policy(_cron_sentence(joined[0]), joined[1])
-    zones = {rule.timezone for rule in rules if isinstance(rule, WallTimetable)}
-    sentences = []
-    for rule in rules:
-        sentence = describe(rule, timezone=timezone)
-        if len(zones) > 1 and isinstance(rule, WallTimetable):
-            sentence = _("%(rule)s (%(zone)s)") % {"rule": sentence, "zone": rule.timezone}
-        sentences.append(sentence)
-    return pgettext("between the rules of one timetable", "; ").join(sentences)
+    return pgettext("between the rules of one timetable", "; ").join(map(describe, timetable.rules))
 
 
 def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
@@ -172,12 +162,10 @@ def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
     """
     if isinstance(timetable, Cron):
         return outline(timetable.expression), timetable
-    rules = list(kinds.parts(timetable))
-    crons = [rule for rule in rules if isinstance(rule, Cron)]
-    if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) != 1:
+    if not isinstance(timetable, Union) or not timetable.rules:
         return None
-    joined = joined_outline([rule.expression for rule in crons])
-    fixed = min(crons, key=lambda rule: fields(rule.expression).wildcard)
+    joined = joined_outline([rule.expression for rule in timetable.rules])
+    fixed = min(timetable.rules, key=lambda rule: fields(rule.expression).wildcard)
     return None if joined is None else (joined, fixed)
 
 

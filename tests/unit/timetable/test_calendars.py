@@ -10,7 +10,8 @@ import pytest
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.events import Event
-from distcron_app.timetable.kinds import Cron, Interval, Once, Timetable, Union
+from distcron_app.timetable.kinds import Cron, Once, Timetable
+from distcron_app.timetable.rules import union
 from tests import oracle
 from tests.clock import utc
 from tests.cost import at_most_calls
@@ -224,7 +225,7 @@ def test_moved_occurrences_match_a_naive_implementation(
             text = oracle.random_rule(pick)
         base: Timetable = Cron(expression=text, timezone=zone)
         if pick.random() < 0.3:
-            base = Union((base, Interval(seconds=40_000, anchor=utc("2000-01-01T00:00:07"))))
+            base = union([base, Cron(expression="7 0,11,22 * * *", timezone=zone)])
         around = [(centre + timedelta(days=offset)).date() for offset in range(-12, 12)]
         first = pick.choice(around)
         events = [Event(each, each, "") for each in pick.sample(around, 6)]

@@ -47,7 +47,7 @@ def random_timetable(pick: random.Random) -> Timetable:
     if kind < 0.95:
         start = datetime(2026, 1, 31, pick.randrange(24), pick.randrange(60))  # noqa: DTZ001
         return CalendarInterval(every=1, unit="days", start=start, timezone=zone)
-    return Union((random_timetable(pick), random_timetable(pick)))
+    return Union(tuple(Cron(expression=oracle.random_rule(pick), timezone=zone) for _ in range(2)))
 
 
 @pytest.mark.tier("ci")

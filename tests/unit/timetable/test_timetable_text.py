@@ -260,14 +260,12 @@ def test_non_default_policies_are_described(
     assert describe(Cron(expression=expression, timezone="Europe/Berlin", **policies)) == expected
 
 
-def test_union_describes_each_rule_and_shows_zones_only_if_they_differ() -> None:
+def test_union_describes_each_rule() -> None:
     morning = Cron(expression="0 9 * * *", timezone="Asia/Jakarta")
-    minutes = Interval(seconds=300, anchor=datetime(2026, 1, 1, tzinfo=UTC))
-    other = Cron(expression="0 10 * * *", timezone="UTC")
-    assert describe(Union((morning, minutes))) == "At 09:00 every day; Every 5 minutes"
-    assert describe(Union((morning, other))) == (
-        "At 09:00 every day (Asia/Jakarta); At 10:00 every day (UTC)"
-    )
+    minutes = Cron(expression="*/5 * * * *", timezone="Asia/Jakarta")
+    other = Cron(expression="0 10 * * mon", timezone="Asia/Jakarta")
+    assert describe(Union((morning, minutes))) == "Every 5 minutes"
+    assert describe(Union((morning, other))) == "At 09:00 every day; At 10:00 every Monday"
 
 
 @pytest.mark.parametrize(
@@ -358,7 +356,10 @@ def test_occurrence_affected_by_dst_has_a_warning() -> None:
         "runs only the second time."
     )
     assert timetable_warnings(second, at) == [TimetableWarning(code="fold", text=text)]
-    assert dst_warning(Union((Once(at=AFTER), second)), at) == text
+    assert (
+        dst_warning(Union((Cron(expression="0 9 * * *", timezone=second.timezone), second)), at)
+        == text
+    )
     assert timetable_warnings(
         every(1, "days", "2026-01-01T02:30"), datetime(2026, 3, 8, 7, tzinfo=UTC)
     ) == [

@@ -249,19 +249,18 @@ class Excluding(Timetable):
         """Return the sorted occurrences of a local day, including those moved to that day."""
         found = self._cache.get(day)
         if found is None:
-            found = sorted(set(self._unmoved(day)) | set(self._moved(day)))
+            found = []
+            if self.exclusions.allows(day):
+                found = sorted({*self._base_occurrences(day, day), *self._moved(day)})
             if len(self._cache) >= _CACHED_DAYS:
                 self._cache.clear()
             self._cache[day] = found
         return found
 
-    def _unmoved(self, day: date) -> list[datetime]:
-        return self._base_occurrences(day, day) if self.exclusions.allows(day) else []
-
     def _moved(self, day: date) -> Iterator[datetime]:
-        """Yield the occurrences that are moved to the local day."""
+        """Yield the occurrences that are moved to an allowed local day."""
         back = -self._shift
-        if not back or not self.exclusions.allows(day):
+        if not back:
             return
         allowed_day = self._nearest_allowed(day, back)
         excluded_days = MAX_SHIFT_DAYS if allowed_day is None else abs((allowed_day - day).days) - 1

@@ -177,6 +177,11 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
     raise TimetableError("cron", advice.message, token=expression[:40], cron_only=advice.cron_only)
 
 
+def cron_lines(text: str) -> list[str]:
+    """Return the expressions of cron text, which has one per line."""
+    return [line.strip() for line in text.splitlines() if line.strip()]
+
+
 def stored_spelling(text: str) -> str:
     """Return cron text (one expression per line) as a schedule stores it.
 
@@ -184,7 +189,7 @@ def stored_spelling(text: str) -> str:
     stay as typed. So do all lines if there are too many. A sync compares the result with stored
     schedules, so another spelling would make them look changed.
     """
-    lines = list(filter(None, map(str.strip, text.splitlines())))
+    lines = cron_lines(text)
     return "\n".join(lines if len(lines) > MAX_CRON_LINES else map(_stored_line, lines))
 
 

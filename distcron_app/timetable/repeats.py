@@ -17,7 +17,7 @@ from itertools import chain, groupby, islice
 
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.fields import fields
-from distcron_app.timetable.grammar import AND, FIELDS
+from distcron_app.timetable.grammar import AND, FIELDS, cron_lines
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.outlines import Outline, even_step, outline
 from distcron_app.timetable.text.phrases import MIN_RANGE_LENGTH, consecutive_ranges
@@ -119,7 +119,7 @@ def read_repeat(text: str) -> Repeat | None:
     if not runs:
         return None
     minutes = sorted({minute for _days, minute in runs})
-    listed = [_on_days(outline(_lines(text)[0]), minutes)] if len(minutes) <= MAX_TIMES else []
+    listed = [_on_days(outline(cron_lines(text)[0]), minutes)] if len(minutes) <= MAX_TIMES else []
     periods = _periods(runs, minutes)
     # Any two times can also be read as a repetition from the first until the second, so prefer a
     # plain list of times for up to two.
@@ -138,7 +138,7 @@ def _runs(text: str) -> _Runs:
 
     The result is empty if the text is invalid.
     """
-    lines = _lines(text)
+    lines = cron_lines(text)
     try:
         return frozenset(
             (days, hour * _HOUR + minute)
@@ -149,10 +149,6 @@ def _runs(text: str) -> _Runs:
         )
     except TimetableError:
         return frozenset()
-
-
-def _lines(text: str) -> list[str]:
-    return [line for line in text.splitlines() if line.strip()]
 
 
 def _day_rules(found: Outline) -> Sequence[Hashable]:

@@ -36,18 +36,13 @@ def offset_seconds(kind: str, limit: float, key: str, scheduled_at: datetime) ->
 
 
 def with_jitter(options: Any, pk: int | None, at: datetime) -> datetime:
-    """Return the scheduled time ``at`` plus a schedule's start jitter.
+    """Return the scheduled time ``at`` plus a schedule's start jitter, in whole milliseconds.
 
     ``options`` has the schedule's ``spread_*`` fields. Its id ``pk`` seeds the jitter if
     ``spread_key`` is empty.
     """
+    if not options.spread_seconds:
+        return at
     key = options.spread_key or str(pk)
-    return spread_instant(options.spread_by, options.spread_seconds, key, at)
-
-
-def spread_instant(kind: str, limit: float, key: str, scheduled_at: datetime) -> datetime:
-    """Return the scheduled time plus its jitter, in whole milliseconds."""
-    if not limit:
-        return scheduled_at
-    milliseconds = int(offset_seconds(kind, limit, key, scheduled_at) * 1000)
-    return scheduled_at + timedelta(milliseconds=milliseconds)
+    seconds = offset_seconds(options.spread_by, options.spread_seconds, key, at)
+    return at + timedelta(milliseconds=int(seconds * 1000))

@@ -10,6 +10,7 @@ import importlib
 import re
 import unicodedata
 import zoneinfo
+from bisect import bisect_left
 from dataclasses import dataclass
 from datetime import timedelta
 from importlib import resources
@@ -226,19 +227,11 @@ def _probed_changes(name: str, block: int) -> tuple[tuple[int, int], ...]:
         later = min(probe + _PROBE_STEP, until)
         offset = _offset(timezone, later)
         if offset != previous:
-            found.append((_first_second_with(timezone, offset, probe, later), offset))
+            seconds = range(probe + 1, later + 1)
+            index = bisect_left(seconds, True, key=lambda at: _offset(timezone, at) == offset)
+            found.append((seconds[index], offset))
             previous = offset
     return tuple(found)
-
-
-def _first_second_with(timezone: zoneinfo.ZoneInfo, offset: int, before: int, after: int) -> int:
-    while after - before > 1:
-        middle = (before + after) // 2
-        if _offset(timezone, middle) == offset:
-            after = middle
-        else:
-            before = middle
-    return after
 
 
 def _offset(timezone: zoneinfo.ZoneInfo, second: int) -> int:

@@ -33,6 +33,7 @@ from distcron_app.queries.scheduling.schedules import (
     no_run_warning,
 )
 from distcron_app.text.formatting import format_relative
+from distcron_app.timetable.grammar import cron_lines
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.rules import build
 from distcron_app.timetable.text.warnings import cron_warnings
@@ -160,12 +161,7 @@ def validate_cron_lines(
     expressions: Sequence[str], timezone: str, gap: str = "shift", fold: str = "first"
 ) -> list[str]:
     """Split and validate cron expressions. Raise Exit, marking the position of any error."""
-    lines = [
-        line.strip()
-        for expression in expressions
-        for line in expression.splitlines()
-        if line.strip()
-    ]
+    lines = cron_lines("\n".join(expressions))
     # Validate only up to the limit, because the schedule rejects further lines anyway.
     for line in lines[:MAX_CRON_LINES]:
         try:

@@ -17,7 +17,7 @@ from distcron_app.timetable import grammar as cron_grammar
 from distcron_app.timetable import kinds, zones
 from distcron_app.timetable.calendars import Excluding
 from distcron_app.timetable.fields import fields
-from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.grammar import canonical, cron_lines
 from distcron_app.timetable.kinds import CalendarInterval, Cron, Interval, Never, Timetable
 from distcron_app.timetable.rules import ClockChange, clock_change
 from distcron_app.timetable.text.outlines import outline
@@ -112,21 +112,17 @@ def spelling_warnings(text: str) -> list[TimetableWarning]:
 
     An example is a step that is larger than its range, which normalizing removes.
     """
-    return [warning for line in _lines(text) for warning in _check_spelling(line)]
+    return [warning for line in cron_lines(text) for warning in _check_spelling(line)]
 
 
 def cron_warnings(text: str) -> list[str]:
     """Return every warning about valid cron text as typed, which has one expression per line."""
-    general = [warning for line in _lines(text) for warning in _check_cron(line)]
+    general = [warning for line in cron_lines(text) for warning in _check_cron(line)]
     return list(dict.fromkeys(warning.text for warning in [*spelling_warnings(text), *general]))
 
 
 def _without_calendar(timetable: Timetable) -> Timetable:
     return timetable.timetable if isinstance(timetable, Excluding) else timetable
-
-
-def _lines(text: str) -> list[str]:
-    return [line.strip() for line in text.splitlines() if line.strip()]
 
 
 def _check_spelling(expression: str) -> Iterator[TimetableWarning]:

@@ -204,20 +204,17 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
         for index, cell in enumerate(row.cells):
             columns.setdefault(index, {})[row.number] = cell
     lines = [row.number for row in dated]
-    try:
-        for index, heading in enumerate(header.row.cells if header else ()):
-            if flags := _holiday_flags(heading, columns.get(index, {}), lines):
-                kept = [row.without(index) for row in rows if flags.get(row.number, True)]
-                return kept, len(rows) - len(kept)
-        names = columns.get(header.name, {}) if header and header.name is not None else {}
-        # A yes/no column of unknown meaning may say that some rows are not holidays. Reject it only
-        # if some days have no name. A table that names every day lists only holidays, whatever its
-        # other columns say.
-        if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
-            for index, cells in columns.items():
-                _refuse_unknown_flags(cells, is_first=index == 0)
-    except BadFlag as error:
-        raise _at_line(error.number, str(error)) from None
+    for index, heading in enumerate(header.row.cells if header else ()):
+        if flags := _holiday_flags(heading, columns.get(index, {}), lines):
+            kept = [row.without(index) for row in rows if flags.get(row.number, True)]
+            return kept, len(rows) - len(kept)
+    names = columns.get(header.name, {}) if header and header.name is not None else {}
+    # A yes/no column of unknown meaning may say that some rows are not holidays. Reject it only
+    # if some days have no name. A table that names every day lists only holidays, whatever its
+    # other columns say.
+    if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
+        for index, cells in columns.items():
+            _refuse_unknown_flags(cells, is_first=index == 0)
     return rows, 0
 
 
@@ -414,21 +411,13 @@ def _too_large() -> ValueError:
     return ValueError(message % {"dates": MAX_DATES, "cells": MAX_CELLS})
 
 
-class BadFlag(ValueError):
-    """The yes/no value in line ``number`` cannot be read, or its meaning is unknown."""
-
-    def __init__(self, number: int, message: str) -> None:
-        super().__init__(message)
-        self.number = number
-
-
 def _holiday_flags(
     heading: str, cells: Mapping[int, str], lines: Sequence[int]
 ) -> dict[int, bool] | None:
     """Return whether each line is a holiday, or None if this is not a yes/no column.
 
     ``cells`` maps line numbers to the column's text, and omits those of ``lines`` that are too
-    short to have the column. Raise BadFlag for a value that is neither yes nor no.
+    short to have the column. Raise ValueError for a value that is neither yes nor no.
     """
     match = _FLAG_HEADING.fullmatch(re.sub(r"[\W_]", "", heading.lower()))
     if match is None:
@@ -444,12 +433,12 @@ def _holiday_flags(
     for number, text in cells.items():
         if flags[number] is None and (text or not may_be_empty):
             message = _("%(value)r in the column %(column)r is neither yes nor no.")
-            raise BadFlag(number, message % {"value": text[:60], "column": heading})
+            raise _at_line(number, message % {"value": text[:60], "column": heading})
     return {number: bool(flag) == is_holiday for number, flag in flags.items()}
 
 
 def _refuse_unknown_flags(cells: Mapping[int, str], *, is_first: bool) -> None:
-    """Raise BadFlag for a yes/no column of unknown meaning that says no for some lines.
+    """Raise ValueError for a yes/no column of unknown meaning that says no for some lines.
 
     Those lines may not be holidays, and must not be imported unnoticed. ``is_first`` says whether
     this is the table's first column, which may just number the rows.
@@ -458,7 +447,7 @@ def _refuse_unknown_flags(cells: Mapping[int, str], *, is_first: bool) -> None:
         return  # the column only numbers the rows: 0, 1, ...
     flags = {number: _flag(text) for number, text in cells.items() if text}
     if None not in flags.values() and False in flags.values():
-        raise BadFlag(
+        raise _at_line(
             next(number for number, flag in flags.items() if not flag),
             _(
                 "A column has yes/no values whose meaning is unknown. Name it is_holiday or "

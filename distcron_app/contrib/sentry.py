@@ -12,10 +12,11 @@ import uuid
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Any, cast
 
 import sentry_sdk
 from django.utils.text import slugify
+from sentry_sdk.crons import capture_checkin
 from sentry_sdk.utils import safe_repr
 
 from distcron_app.conf import get_config
@@ -125,17 +126,8 @@ def _check_in_for(
     # complete the check-in that the sending node started.
     name = f"distcron:{get_config().namespace}:{run_id}:{scheduled_at.timestamp()}:{attempt}"
     check_in_id = uuid.uuid5(uuid.NAMESPACE_URL, name).hex
-    slug = monitor_slug(schedule.key)
-    return functools.partial(_check_in, slug, check_in_id, monitor_config(schedule))
-
-
-def _check_in(slug: str, check_in_id: str, config: dict[str, Any] | None, **fields: Any) -> None:
-    event: Any = {"type": "check_in", "monitor_slug": slug, "check_in_id": check_in_id, **fields}
-    if config:
-        event["monitor_config"] = config
-    # Avoid capture_checkin(). Unless "threads" is set, sentry-sdk 2.20 applies attach_stacktrace to
-    # check-ins, which would send the run's arguments as local variables.
-    sentry_sdk.capture_event(event | {"threads": {"values": []}})
+    slug, config = monitor_slug(schedule.key), cast(Any, monitor_config(schedule))
+    return functools.partial(capture_checkin, slug, check_in_id, monitor_config=config)
 
 
 def _mask_event(event: Any, mask: Callable[[str], str], secrets: Mapping[str, Any]) -> Any:

@@ -16,9 +16,13 @@ from distcron_app.errors import ConfigurationError
 _copied: CopiedWork | None = None
 
 
+@functools.lru_cache(maxsize=1)
 def get_config() -> Config:
     """Return the current settings. Raise ConfigurationError for the first invalid one."""
-    return _load()
+    config, errors = parse_settings(_raw_settings())
+    if errors:
+        raise errors[0]
+    return config
 
 
 def get_valid_config() -> Config:
@@ -27,7 +31,7 @@ def get_valid_config() -> Config:
     This is for pages that must work in order to report the invalid settings.
     """
     try:
-        return _load()
+        return get_config()
     except ConfigurationError:
         return parse_settings(_raw_settings())[0]
 
@@ -74,15 +78,7 @@ def setting_errors(given: Mapping[str, Any] | None = None) -> list[Configuration
 
 def forget_config() -> None:
     """Read the settings again when they are next needed."""
-    _load.cache_clear()
-
-
-@functools.lru_cache(maxsize=1)
-def _load() -> Config:
-    config, errors = parse_settings(_raw_settings())
-    if errors:
-        raise errors[0]
-    return config
+    get_config.cache_clear()
 
 
 def _raw_settings() -> Mapping[str, Any]:

@@ -21,11 +21,8 @@ _current_site: ContextVar[str] = ContextVar("distcron_admin_site", default="")
 @contextlib.contextmanager
 def in_site(name: str) -> Iterator[None]:
     """Prefer this admin site for the URLs that are built in the block, if it has the page."""
-    token = _current_site.set(name)
-    try:
+    with _current_site.set(name):
         yield
-    finally:
-        _current_site.reset(token)
 
 
 def admin_sites() -> list[str]:

@@ -44,11 +44,8 @@ class OpenTelemetryMiddleware:
                 write_trace_id(span.get_span_context().trace_id)
             carrier: dict[str, str] = {}
             _PROPAGATOR.inject(carrier)
-            token = current_traceparent.set(carrier.get("traceparent", ""))
-            try:
+            with current_traceparent.set(carrier.get("traceparent", "")):
                 result = self.get_result(attempt)
-            finally:
-                current_traceparent.reset(token)
             if awaits_task(self, attempt, result):
                 span.set_attribute("distcron.state", "sent")
             else:

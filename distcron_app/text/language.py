@@ -61,12 +61,8 @@ def in_own_language(language: str = "") -> Iterator[None]:
     if not language and own == active:
         yield
         return
-    token = _site.set(language or active)
-    try:
-        with translation.override(own):
-            yield
-    finally:
-        _site.reset(token)
+    with _site.set(language or active), translation.override(own):
+        yield
 
 
 @contextlib.contextmanager

@@ -1,6 +1,7 @@
 """Force the release of a lock."""
 
 import dataclasses
+from collections.abc import Sequence
 from typing import Any, Unpack
 
 from django.db import IntegrityError
@@ -10,6 +11,7 @@ from distcron_app import lifecycle
 from distcron_app.conf import STANDARD
 from distcron_app.database.connection import atomic
 from distcron_app.errors import LockUnavailable, RunMovedOn
+from distcron_app.lifecycle.repairs.recovery import Released
 from distcron_app.locks import wakeup
 from distcron_app.locks.base import is_scope_lock, schedule_id_of, scope_lock_name
 from distcron_app.locks.levels import get_level
@@ -75,9 +77,10 @@ def release_lock(
             if run is not None:
                 _keep_active(run)
             if scope:
-                result = _fence_scope(name, scope, author, key)
+                released = lifecycle.release_scope(scope)
             else:
-                result = _fence_schedule(name, schedule, author, key)
+                released = [(schedule, lifecycle.release(schedule.pk))] if schedule else []
+            result = _record_release(name, released, author, key)
     except IntegrityError, RunMovedOn:
         # A concurrent request with the same idempotency key may have committed first. If so, return
         # its result.
@@ -116,52 +119,20 @@ def _concurrency_key(name: str) -> str:
     return next((key for key in keys if scope_lock_name(key) == name), "")
 
 
-def _fence_scope(name: str, scope: str, author: Actor, key: str | None) -> LockRelease:
-    released = lifecycle.release_scope(scope)
-    result = LockRelease(
-        name=name,
-        fencing_token=max((release.fencing_token for _schedule, release in released), default=None),
-        requeued=tuple(run for _schedule, release in released for run in release.runs.requeued),
-        lost=tuple(run for _schedule, release in released for run in release.runs.lost),
-    )
-    # Write one audit entry per schedule, because the run page looks up the release by schedule.
-    for number, (schedule, _release) in enumerate(released):
-        _record_release(result, schedule, author, None if number else key)
-    if not released:
-        _record_release(result, name, author, key)
-    return result
-
-
-def _fence_schedule(
-    name: str, schedule: Schedule | None, author: Actor, key: str | None
-) -> LockRelease:
-    result = LockRelease(name=name)
-    if schedule is not None:
-        released = lifecycle.release(schedule.pk)
-        result = LockRelease(
-            name=name,
-            fencing_token=released.fencing_token,
-            requeued=released.runs.requeued,
-            lost=released.runs.lost,
-        )
-    _record_release(result, name if schedule is None else schedule, author, key)
-    return result
-
-
 def _record_release(
-    result: LockRelease, target: Schedule | str, author: Actor, key: str | None
-) -> None:
-    author.record(
-        "release_lock",
-        target,
-        after={
-            "lock": result.name,
-            "fencing_token": result.fencing_token,
-            "requeued": list(result.requeued),
-            "lost": list(result.lost),
-        },
-        idempotency_key=key,
-    )
+    name: str, released: Sequence[tuple[Schedule, Released]], author: Actor, key: str | None
+) -> LockRelease:
+    after = {
+        "lock": name,
+        "fencing_token": max((each.fencing_token for _schedule, each in released), default=None),
+        "requeued": [run for _schedule, each in released for run in each.runs.requeued],
+        "lost": [run for _schedule, each in released for run in each.runs.lost],
+    }
+    # Write one audit entry per schedule, because the run page looks up the release by schedule.
+    targets: list[Schedule | str] = [schedule for schedule, _each in released]
+    for number, target in enumerate(targets or [name]):
+        author.record("release_lock", target, after=after, idempotency_key=None if number else key)
+    return _release_from_audit(after)
 
 
 def _release_from_audit(after: dict[str, Any]) -> LockRelease:

@@ -2,7 +2,7 @@
 
 import dataclasses
 import functools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, Unpack
 
@@ -88,19 +88,13 @@ def run_now(
         )
         if earlier:
             inherit_parent(run, earlier)
-        author.record(
-            "run_now",
-            schedule,
-            after={"run": run.pk, "arguments": run.arguments} | _audited_time(at),
-            idempotency_key=key,
-        )
+        after = {"run": run.pk, "arguments": run.arguments}
+        if at is not None:
+            after["nominal_at"] = audit.json_value(at)
+        author.record("run_now", schedule, after=after, idempotency_key=key)
         return run
 
     return idempotent(key, lambda after: _read_runs([after]).get(after["run"]), queue, ScheduleBusy)
-
-
-def _audited_time(nominal_at: datetime | None) -> dict[str, Any]:
-    return {} if nominal_at is None else {"nominal_at": audit.json_value(nominal_at)}
 
 
 def retry_run(
@@ -112,8 +106,7 @@ def retry_run(
     deleted. Raise ScheduleBusy at the schedule's concurrency limit, unless ``behind`` is set. Raise
     UnknownJob or InvalidArguments if the run could not start.
     """
-    author = identify(**by)
-    return _only(dict(_retry([run], author, behind=behind, ended_by=ended_by)))
+    return _only(retry_each([run], behind=behind, ended_by=ended_by, **by))
 
 
 def retry_each(
@@ -129,17 +122,6 @@ def retry_each(
     even if its schedule is at the concurrency limit.
     """
     author = identify(**by)
-    return dict(_retry(runs, author, behind=behind, ended_by=ended_by))
-
-
-def _retry(
-    runs: Iterable[Run],
-    author: Actor,
-    *,
-    behind: bool,
-    ended_by: datetime | None = None,
-) -> Iterator[tuple[int, Run | Exception]]:
-    """Retry runs, and yield each run's id and result."""
 
     def queue(batch: Sequence[Run], keys: _Keys) -> dict[int, Run | Exception]:
         ids: list[int] = []
@@ -218,7 +200,7 @@ def cancel_each(runs: Iterable[Run], **by: Unpack[Request]) -> dict[int, Cancell
         unchanged = _not_cancelled([pk for pk in ids if pk not in changes])
         return unchanged | _read_cancellations(changes.values())
 
-    return dict(_once_each("cancel", runs, author, _read_cancellations, cancel))
+    return _once_each("cancel", runs, author, _read_cancellations, cancel)
 
 
 def _once_each[T](
@@ -227,8 +209,8 @@ def _once_each[T](
     author: Actor,
     read_results: Callable[[Iterable[Any]], Mapping[int, T]],
     change: Callable[[Sequence[Run], _Keys], Mapping[int, T | Exception]],
-) -> Iterator[tuple[int, T | Exception]]:
-    """Apply ``change`` to the runs in batches, and yield each run's id and result.
+) -> dict[int, T | Exception]:
+    """Apply ``change`` to the runs in batches, and return the results by run id.
 
     Each batch is one transaction. As in ``idempotent()``, a run that was already changed under this
     idempotency key gets its earlier result, which ``read_results`` rebuilds from the audit log.
@@ -238,6 +220,7 @@ def _once_each[T](
         entries = AuditEntry.objects.filter(idempotency_key__in=[key for key in keys if key])
         return read_results(entries.values_list("after", flat=True))
 
+    by_id: dict[int, T | Exception] = {}
     for batch in batches({run.pk: run for run in runs}.values()):
         keys = {run.pk: author.key(verb, run.pk) for run in batch}
         done = previous(keys.values())
@@ -256,7 +239,8 @@ def _once_each[T](
             wake_nodes_on_commit()
         lost = [pk for pk, each in results.items() if isinstance(each, RunMovedOn | ScheduleBusy)]
         results = {**results, **done, **previous(keys[pk] for pk in lost)}
-        yield from ((pk, results[pk]) for pk in keys)
+        by_id |= {pk: results[pk] for pk in keys}
+    return by_id
 
 
 def _only[T](results: Mapping[int, T | Exception]) -> T:

@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any, Unpack
 
@@ -166,12 +166,22 @@ def cancel_backfill(
     """
     author = identify(**by, requires_reason=True)
     key = author.key("cancel_backfill", found.pk)
-    return idempotent(
-        key,
-        _cancellation_from_audit,
-        lambda: _cancel(found, author, is_stopping, key),
-        BackfillMovedOn,
-    )
+
+    def cancel() -> BackfillCancellation:
+        result = lifecycle.cancel_backfill(
+            found.pk,
+            by=author.name,
+            reason=author.reason,
+            now=database_now(),
+            is_stopping=is_stopping,
+        )
+        if result is None:
+            raise BackfillMovedOn(str(found), _("it has ended, so nothing was cancelled."))
+        after = {"backfill": found.pk, "cancelled": result.cancelled, "asked": result.asked}
+        author.record("cancel_backfill", found, after=after, idempotency_key=key)
+        return _cancellation_from_audit(after)
+
+    return idempotent(key, _cancellation_from_audit, cancel, BackfillMovedOn)
 
 
 def _check(schedule: Schedule, request: BackfillRequest, now: datetime) -> None:
@@ -187,27 +197,20 @@ def _check(schedule: Schedule, request: BackfillRequest, now: datetime) -> None:
         message = _("runs per minute must be from 1 to %(most)d, got %(given)d.")
         params = {"given": request.per_minute, "most": MAX_PER_MINUTE}
         raise refuse("per_minute", message % params)
-    _check_overlap(schedule, request)
-
-
-def _check_overlap(schedule: Schedule, request: BackfillRequest) -> None:
-    requested, limit = request.most_active, schedule.active_limit
-    problem = ""
-    if requested is None:
+    if (requested := request.most_active) is None:
         return
     if request.overlap != Backfill.Overlap.SIDE_BY_SIDE:
-        problem = _("a concurrency limit only applies to a concurrent backfill.")
-    elif not 1 <= requested <= MAX_CONCURRENT_RUNS:
-        problem = _("concurrent runs must be from 1 to %(most)d, got %(given)d.")
-        problem %= {"given": requested, "most": MAX_CONCURRENT_RUNS}
-    elif limit is not None and requested > limit:
-        problem = ngettext(
+        raise refuse("most_active", _("a concurrency limit only applies to a concurrent backfill."))
+    if not 1 <= requested <= MAX_CONCURRENT_RUNS:
+        message = _("concurrent runs must be from 1 to %(most)d, got %(given)d.")
+        raise refuse("most_active", message % {"given": requested, "most": MAX_CONCURRENT_RUNS})
+    if (limit := schedule.active_limit) is not None and requested > limit:
+        message = ngettext(
             "the schedule allows %(limit)d active run, not %(given)d. Increase its limit.",
             "the schedule allows %(limit)d active runs, not %(given)d. Increase its limit.",
             limit,
-        ) % {"given": requested, "limit": limit}
-    if problem:
-        raise InvalidBackfill(schedule.key, "most_active", problem)
+        )
+        raise refuse("most_active", message % {"given": requested, "limit": limit})
 
 
 def _scheduled_times(schedule: Schedule, request: BackfillRequest, now: datetime) -> list[datetime]:
@@ -219,9 +222,8 @@ def _scheduled_times(schedule: Schedule, request: BackfillRequest, now: datetime
     return times
 
 
-def _states(schedule: Schedule, instants: Iterable[datetime]) -> dict[datetime, set[str]]:
+def _states(schedule: Schedule, times: Sequence[datetime]) -> dict[datetime, set[str]]:
     """Return the states of the existing runs by scheduled time, ignoring skipped runs."""
-    times = list(instants)
     states: dict[datetime, set[str]] = {}
     if not times:
         return states
@@ -312,29 +314,6 @@ def _audit_values(request: BackfillRequest) -> dict[str, Any]:
 
 def _backfill_from_audit(after: dict[str, Any]) -> Backfill | None:
     return Backfill.objects.filter(pk=after["backfill"]).first()
-
-
-def _cancel(
-    backfill: Backfill, author: Actor, is_stopping: bool, key: str | None
-) -> BackfillCancellation:
-    result = lifecycle.cancel_backfill(
-        backfill.pk,
-        by=author.name,
-        reason=author.reason,
-        now=database_now(),
-        is_stopping=is_stopping,
-    )
-    if result is None:
-        raise BackfillMovedOn(str(backfill), _("it has ended, so nothing was cancelled."))
-    author.record(
-        "cancel_backfill",
-        backfill,
-        after={"backfill": backfill.pk, "cancelled": result.cancelled, "asked": result.asked},
-        idempotency_key=key,
-    )
-    return BackfillCancellation(
-        backfill_id=backfill.pk, cancelled=result.cancelled, asked=result.asked
-    )
 
 
 def _cancellation_from_audit(after: dict[str, Any]) -> BackfillCancellation:

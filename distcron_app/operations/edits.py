@@ -69,7 +69,7 @@ def duplicate(schedule: Schedule, **by: Unpack[Request]) -> Schedule:
         save_with_audit([write])
         return copied
 
-    return idempotent(key, _copy_from_audit, make)
+    return idempotent(key, lambda after: Schedule.objects.filter(key=after["key"]).first(), make)
 
 
 def plan_zone_move(schedule: Schedule, timezone: str, now: datetime) -> ZoneMove:
@@ -222,10 +222,6 @@ def _free_names(schedule: Schedule) -> dict[str, str]:
     return {"key": key, "name": text % {"name": name, "number": number}}
 
 
-def _copy_from_audit(after: dict[str, Any]) -> Schedule | None:
-    return Schedule.objects.filter(key=after["key"]).first()
-
-
 def spreadable(ids: Iterable[int]) -> ScheduleQuerySet:
     """Return the given schedules that have no start jitter and are not defined in code."""
     schedules = Schedule.objects.filter(pk__in=list(ids), spread_seconds=0, defined_in="")
@@ -256,17 +252,16 @@ def replan(schedules: Iterable[Schedule], **by: Unpack[Authorship]) -> StateChan
     """
     author = identify(**by)
 
-    def rewind(schedule: Schedule) -> bool:
-        before = _next_run(schedule)
-        if not clock_steps.rewind(schedule, force=True):
-            return False
-        author.record("change", schedule, before=before, after=_next_run(schedule))
-        return True
+    def rewind(rows: Locked) -> list[Schedule]:
+        changed = []
+        for row in rows:
+            before = _next_run(row)
+            if clock_steps.rewind(row, force=True):
+                author.record("change", row, before=before, after=_next_run(row))
+                changed.append(row)
+        return changed
 
-    def rewind_all(rows: Locked) -> list[Schedule]:
-        return [row for row in rows if rewind(row)]
-
-    return change_in_batches(schedules, "change", rewind_all, author)
+    return change_in_batches(schedules, "change", rewind, author)
 
 
 def _next_run(schedule: Schedule) -> dict[str, str | None]:

@@ -2,7 +2,7 @@
 
 import dataclasses
 from datetime import datetime
-from typing import Any, Literal, Unpack
+from typing import Literal, Unpack
 
 from django.utils.translation import gettext as _
 
@@ -13,7 +13,6 @@ from distcron_app.models import Node, NodeRestart
 from distcron_app.models.node_controls import NodePause
 from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.operations.actor import (
-    Actor,
     Authorship,
     InvalidInput,
     Request,
@@ -51,26 +50,18 @@ def drain_node(node: Node, **by: Unpack[Request]) -> NodeDrain:
     """
     author = identify(**by, requires_reason=True)
     key = author.key(f"drain_node:{node.pk}")
-    return idempotent(key, _drain_from_audit, lambda: _drain(node, author, key))
+    asked = NodeDrain(name=node.name, outcome="asked")
 
+    def drain() -> NodeDrain:
+        if not nodes.request_drain(node.pk):
+            if Node.objects.alive().filter(pk=node.pk).exists():
+                return NodeDrain(name=node.name, outcome="drains_already")
+            raise NodeGone(node.name)
+        after = {"node": node.name, "outcome": "asked"}
+        author.record("drain_node", node, after=after, idempotency_key=key)
+        return asked
 
-def _drain(node: Node, author: Actor, key: str | None) -> NodeDrain:
-    if not nodes.request_drain(node.pk):
-        if Node.objects.alive().filter(pk=node.pk).exists():
-            return NodeDrain(name=node.name, outcome="drains_already")
-        raise NodeGone(node.name)
-    result = NodeDrain(name=node.name, outcome="asked")
-    author.record(
-        "drain_node",
-        node,
-        after={"node": result.name, "outcome": result.outcome},
-        idempotency_key=key,
-    )
-    return result
-
-
-def _drain_from_audit(after: dict[str, Any]) -> NodeDrain:
-    return NodeDrain(name=after["node"], outcome=after["outcome"])
+    return idempotent(key, lambda _after: asked, drain)
 
 
 def pause_node(node: Node, *, until: datetime | None = None, **by: Unpack[Request]) -> bool:

@@ -95,7 +95,8 @@ def resume(
     author = identify(**by)
 
     def activate(rows: Locked) -> list[Schedule]:
-        chosen = [row for row in rows if _is_paused(row) and (only_if is None or only_if(row))]
+        paused = [row for row in rows if row.state == Schedule.State.PAUSED]
+        chosen = [row for row in paused if only_if is None or only_if(row)]
         if not chosen:
             return chosen
         plans = {row: plan_catch_up(row, missed) for row in chosen if is_catch_up}
@@ -219,10 +220,6 @@ def _end_pauses(locked: Iterable[Schedule], now: datetime) -> None:
     """Resume the schedules whose timed pause is over, before a node does so."""
     author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _("The pause is over."))
     save_with_audit(prepare_resume(row, author, now) for row in locked if row.pause_ended_at(now))
-
-
-def _is_paused(schedule: Schedule) -> bool:
-    return schedule.state == Schedule.State.PAUSED
 
 
 def _prepare(

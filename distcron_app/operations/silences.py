@@ -48,7 +48,7 @@ def silence_failure(
         author.record("silence", schedule, after=after, idempotency_key=key)
         return True
 
-    idempotent(key, _is_done, begin)
+    idempotent(key, lambda _after: True, begin)
 
 
 def end_silence(schedule: Schedule, fingerprint: str, **by: Unpack[Request]) -> bool:
@@ -65,7 +65,7 @@ def end_silence(schedule: Schedule, fingerprint: str, **by: Unpack[Request]) -> 
             )
         return count > 0
 
-    return idempotent(key, _is_done, end)
+    return idempotent(key, lambda _after: True, end)
 
 
 def silence_job_error(error: FailureKey, *, until: datetime, **by: Unpack[Request]) -> None:
@@ -83,7 +83,7 @@ def silence_job_error(error: FailureKey, *, until: datetime, **by: Unpack[Reques
         author.record("silence", silence, after=after, idempotency_key=key)
         return True
 
-    idempotent(key, _is_done, begin)
+    idempotent(key, lambda _after: True, begin)
 
 
 def end_job_silence(error: FailureKey, **by: Unpack[Request]) -> bool:
@@ -102,7 +102,7 @@ def end_job_silence(error: FailureKey, **by: Unpack[Request]) -> bool:
         author.record("end_silence", silence, after=_audit_details(error), idempotency_key=key)
         return True
 
-    return idempotent(key, _is_done, end)
+    return idempotent(key, lambda _after: True, end)
 
 
 def _obsolete() -> Q:
@@ -137,7 +137,3 @@ def _drop_unsent_alerts(error: FailureKey) -> None:
 
 def _audit_details(error: FailureKey) -> dict[str, Any]:
     return {"job": error.job, "target": error.target, "failure": error.fingerprint}
-
-
-def _is_done(_after: dict[str, Any]) -> bool:
-    return True

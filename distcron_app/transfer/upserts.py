@@ -4,20 +4,18 @@ import contextlib
 import dataclasses
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Literal
+from typing import Any, Literal, Unpack
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError
 from django.utils.translation import gettext as _
-lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.errors import StaleVersion
 from distcron_app.jobs.commands.command_names import stored_job
-from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import permissions
-from distcron_app.operations.actor import Actor, InvalidInput
+from distcron_app.operations.actor import Actor, Authorship, InvalidInput, identify
 from distcron_app.operations.links import LinkChange
 from distcron_app.operations.saving import save_permissions
 from distcron_app.queries.scheduling.duplicates import Duplicate, Outline, find_duplicates
@@ -60,10 +58,7 @@ def upsert_schedule(
     mode: Mode = "upsert",
     replace: bool = False,
     version: int | None = None,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
+    **by: Unpack[Authorship],
 ) -> SaveResult:
     """Validate, save and audit a schedule in one transaction or savepoint.
 
@@ -72,9 +67,9 @@ def upsert_schedule(
     Raise ValidationError with errors by field, MissingPermission, StaleVersion if the schedule
     no longer has ``version``, or Schedule.DoesNotExist in update mode.
     """
-    entry = read_entry(key, fields, reason, replace=replace)
+    entry = read_entry(key, fields, by.get("reason", ""), replace=replace)
     try:
-        author = Actor(actor, user, via, reason)
+        author = identify(**by)
     except InvalidInput as error:
         raise validation_error([FieldError(error.field, "invalid", error.problem)]) from None
     return in_transaction(lambda: _save(entry, author, admission(author, mode, version)))

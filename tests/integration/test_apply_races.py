@@ -17,7 +17,7 @@ from distcron_app.models import AuditEntry, Calendar, Schedule
 from distcron_app.operations.tokens import create_token
 from distcron_app.schedules import Changes, Entry
 from distcron_app.transfer import applying
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from tests.integration.concurrency import at_once, count_running
 from tests.integration.set_based import receiving
 from tests.services import wait_for
@@ -198,7 +198,7 @@ def creator(request, tmp_path):
         "apply": lambda: apply(x=0, y=0),
         "replace": lambda: apply("d-", x=0, y=0),
         "import": lambda: import_file(path),
-        "sync": lambda: sync(SyncActor(actor="test")),
+        "sync": lambda: sync("test"),
     }[request.param]
 
 

@@ -18,7 +18,7 @@ from distcron_app.transfer.from_code.deploy_problems import (
     for_warning,
     jobs_missing_after_deploy,
 )
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from distcron_app.transfer.task_schedules import store_task_schedules
 
 # The name recorded in the audit log and on pauses.
@@ -62,7 +62,7 @@ def sync_after_migrate(
         # loading redis-py and connecting to Redis.
         muted = contextlib.nullcontext() if Node.objects.exists() else wakeup.muted()
         with muted, wakeups.reported_by_caller() as changes:
-            report = sync(SyncActor(actor=actor))
+            report = sync(actor)
             store_task_schedules(actor)
         has_changes |= changes.has_committed
         if verbosity >= 1 and report.has("created", "changed", "returned", "left"):

@@ -42,19 +42,6 @@ _FIELDS = (*DEFINED_FIELDS, "defined_in", "left_code_at", "overridden")
 # The outcome for a definition, and the fields that changed in code.
 type _Decision = tuple[SyncOutcome, tuple[str, ...]]
 
-# An alias, because the annotation of a field would complete its lazy import.
-type _User = AbstractBaseUser | None
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class SyncActor:
-    """The author of a sync, for the audit log. ``user`` is None if the author has no account."""
-
-    actor: str
-    user: _User = None
-    # Recorded before the default reason, which says where a schedule is defined.
-    reason: str = ""
-
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class SyncResult:
@@ -128,9 +115,17 @@ class SyncReport:
         return groups
 
 
-def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = False) -> SyncReport:
+def sync(
+    actor: str,
+    *,
+    user: AbstractBaseUser | None = None,
+    reason: str = "",
+    adopt: Collection[str] = (),
+    dry_run: bool = False,
+) -> SyncReport:
     """Sync all definitions, adopting the user-created schedules whose keys are in ``adopt``.
 
+    ``reason`` is audited before the default reason, which says where a schedule is defined.
     The number of queries is constant for each batch of changes.
     """
     definitions = code_schedules({calendar.name: calendar for calendar in Calendar.objects.all()})
@@ -141,6 +136,7 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
         for row in Schedule.objects.from_code().filter(left_code_at=None).order_by("key")
         if row.key not in keys
     ]
+    author = Actor(actor, user, "code", reason)
     synchronizer = _Synchronizer(author=author, adopt=frozenset(adopt))
     decisions = {each.key: compare(each, stored.get(each.key), adopt) for each in definitions}
     pending = [each for each in definitions if decisions[each.key][0] not in _UNWRITTEN]
@@ -151,9 +147,8 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
     # Update the links after all writes, because a parent may be defined later than its follower.
     wanted = {each.key: each.after for each in definitions if is_applied(decisions[each.key][0])}
     wanted |= {row.key: None for row in dropped}
-    linker = Actor(author.actor, author.user, "code", author.reason)
     request = LinkRequest(in_code=wanted, new_keys=created)
-    links = change_links(request, linker, trusted=True, dry_run=dry_run)
+    links = change_links(request, author, trusted=True, dry_run=dry_run)
     active = Run.objects.filter(schedule__in=dropped, state__in=Run.ACTIVE_STATES).order_by()
     busy = set(active.values_list("schedule", flat=True)) if created else set()
     left = [_left_result(row, created, is_busy=row.pk in busy) for row in dropped]
@@ -265,7 +260,7 @@ def _raise_with_key(definition: CodeSchedule, error: Exception) -> NoReturn:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _Synchronizer:
-    author: SyncActor
+    author: Actor
     adopt: frozenset[str]
 
     def write(self, definitions: Sequence[CodeSchedule]) -> list[tuple[str, _Decision]]:
@@ -336,7 +331,7 @@ class _Synchronizer:
     def _actor(self, reason: str, row: Schedule) -> Actor:
         """Return the author, with the schedule's location filled into ``reason``."""
         text = "; ".join(filter(None, [self.author.reason, reason % row.defined_in]))
-        return Actor(self.author.actor, self.author.user, "code", text[:REASON_LENGTH])
+        return Actor(self.author.name, self.author.user, "code", text[:REASON_LENGTH])
 
 
 def _update_locations(entries: Collection[SyncResult], stored: Mapping[str, Schedule]) -> None:

@@ -32,7 +32,7 @@ def code(monkeypatch: pytest.MonkeyPatch) -> Code:
 
 
 def synced() -> None:
-    synchronizer.sync(synchronizer.SyncActor(actor="cli:deploy"))
+    synchronizer.sync("cli:deploy")
 
 
 def row() -> Schedule:
@@ -203,7 +203,7 @@ def test_a_form_that_was_open_while_the_code_took_over_saves_nothing(
     sent = change_form_data(schedule, cron="0 9 * * *")
     code = Code(monkeypatch)
     code.define(cron("0 2 * * *"))
-    synchronizer.sync(synchronizer.SyncActor(actor="cli:deploy"), adopt=[KEY])
+    synchronizer.sync("cli:deploy", adopt=[KEY])
 
     answer = admin.post(url(schedule), sent, follow=True)
 

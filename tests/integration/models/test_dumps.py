@@ -24,7 +24,7 @@ from distcron_app.models import (
     fields,
 )
 from distcron_app.testing import run_due
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from distcron_app.transfer.task_schedules import store_task_schedules
 from tests import sample_tasks
 from tests.compatibility import RELEASES
@@ -65,7 +65,7 @@ def empty():
 def synced(code, **ids):
     """Create schedules in code with these ids, as the first ``migrate`` does."""
     code.define(*(cron("0 3 * * *", key=key) for key in ids))
-    sync(SyncActor(actor="migrate"))
+    sync("migrate")
     for offset in (10**6, 0):
         for key, pk in ids.items():
             models.QuerySet(Schedule).filter(key=key).update(id=pk + offset)

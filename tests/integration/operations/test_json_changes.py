@@ -43,7 +43,7 @@ def in_the_admin(row, given, client):
 
 def define(value):
     job(name="tests.in_code", schedule=cron("0 2 * * *", arguments=arguments(value)))(configure)
-    (entry,) = synchronizer.sync(synchronizer.SyncActor(actor="deploy")).entries
+    (entry,) = synchronizer.sync("deploy").entries
     return entry
 
 

@@ -8,7 +8,7 @@ from distcron_app import lifecycle, once, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Notification, Run, Schedule
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from tests.code import Code
 from tests.factories import make_run, make_schedule
 from tests.integration.notifications.scans import make_finished_run, scan_now
@@ -88,7 +88,7 @@ def test_explicit_overlap_policy_applies(member, alerts, policies, state):
 def test_explicit_skip_in_code_applies(monkeypatch):
     at = database_now() + timedelta(days=1)
     Code(monkeypatch).define(once(at, key="skips", overlap="skip"), once(at, key="waits"))
-    sync(SyncActor(actor="test"))
+    sync("test")
 
     policies = {row.key: row.effective_overlap() for row in Schedule.objects.all()}
     assert policies == {"skips": "skip", "waits": "queue_all"}

@@ -22,7 +22,7 @@ from distcron_app.notifications.outbox import deliver
 from distcron_app.operations.backfills import BackfillRequest, backfill
 from distcron_app.operations.roles import PERMISSIONS
 from distcron_app.testing import run_due
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from tests.code import Code
 from tests.factories import make_past_run, make_schedule, make_user
 from tests.integration.notifications.scans import scan_now
@@ -150,11 +150,11 @@ def test_a_backfill_is_refused_if_the_job_changed_after_it_was_checked():
 
 def test_sync_does_not_move_an_overridden_secret_to_a_job_that_shows_it(code):
     job(name="vault.old", secret="day", schedule=cron("0 2 * * *", key="close"))(lambda day="": 0)
-    sync(SyncActor(actor="deploy"))
+    sync("deploy")
     schedule = schedules.update("close", arguments={"day": SECRET})
     registry._jobs["vault.old"] = dataclasses.replace(registry.get("vault.old"), schedules=())
     code.define(cron("0 2 * * *", key="close"))
-    (problem,) = sync(SyncActor(actor="deploy")).problems
+    (problem,) = sync("deploy").problems
     assert "would show a secret" in problem
     assert stored(schedule) == ("vault.old", {"day": SECRET})
 

@@ -18,7 +18,7 @@ from distcron_app.operations.link_plans import Link, LinkRequest, plan_links
 from distcron_app.operations.runs import run_now
 from distcron_app.task_backend import Backend, registration
 from distcron_app.testing import run_due
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from distcron_app.transfer.task_schedules import store_task_schedules
 from tests import sample_tasks as tasks
 from tests.factories import make_schedule
@@ -164,7 +164,7 @@ def test_options_are_stored_once_and_keep_a_pause(use_tasks, django_assert_num_q
 
 def test_sync_leaves_tasks_alone():
     tasks.add.enqueue(1)
-    report = sync(SyncActor(actor="test"))
+    report = sync("test")
 
     assert ADD not in [entry.key for entry in report.entries]
     assert Schedule.objects.of(TASKS).values_list("state", "defined_in").get() == ("active", "")

@@ -7,7 +7,7 @@ import pytest
 
 from distcron_app import job, once, schedules
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from tests.code import Code
 from tests.integration.import_builders import import_file
 from tests.integration.schedulerctl import ctl
@@ -41,7 +41,7 @@ def write(request, tmp_path, monkeypatch):
         if Schedule.objects.exists():
             code.drop("tests.in_code")
         job(name="tests.in_code", schedule=[once(AT, key=key, **options) for key in "ab"])(batched)
-        assert sync(SyncActor(actor="test")).problems == []
+        assert sync("test").problems == []
 
     return {"apply": by_apply, "import": by_import, "sync": by_sync}[request.param]
 

@@ -10,7 +10,7 @@ from distcron_app.models import Calendar, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.plans import apply_plan, import_schedules, plan_import
-from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import sync
 from tests.code import Code
 from tests.factories import make_schedule, make_user
 from tests.integration.set_based import count_statements, outcome_of
@@ -104,7 +104,7 @@ def test_statements_of_a_sync_do_not_grow(monkeypatch):
         # Created, changed, removed from the code, and restored.
         for hour, count in ((1, size), (2, size), (2, 0), (3, size)):
             code.define(*(cron(f"0 {hour} * * *", key=f"k{size}-{n}") for n in range(count)))
-            yield count_statements(lambda: sync(SyncActor(actor="deploy")))
+            yield count_statements(lambda: sync("deploy"))
         assert set(Schedule.objects.values_list("cron", "state")) == {("0 3 * * *", "active")}
         Schedule.objects.all().delete()
 

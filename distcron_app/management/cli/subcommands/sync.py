@@ -16,7 +16,7 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.operations.permissions import ADD_SCHEDULES, MANAGE_SCHEDULES
 from distcron_app.queries.documents.schedules import LINK_CHANGE
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Document, Schemas, array, record
-from distcron_app.transfer.sync.synchronizer import SyncActor, SyncReport, SyncResult, sync
+from distcron_app.transfer.sync.synchronizer import SyncReport, SyncResult, sync
 
 HELP = gettext_lazy("Sync schedules defined in code to the database.")
 EXAMPLES = ("--dry-run", "--json")
@@ -68,7 +68,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = permitted_user(options["user"], ADD_SCHEDULES, MANAGE_SCHEDULES)
     _check_adopted(options["adopt"])
     report = sync(
-        SyncActor(actor=actor_name(user), user=user, reason=options["reason"]),
+        actor_name(user),
+        user=user,
+        reason=options["reason"],
         adopt=options["adopt"],
         dry_run=options["dry_run"],
     )

@@ -23,7 +23,7 @@ from distcron_app.scheduler.housekeeping import sweeper
 from distcron_app.scheduler.housekeeping.replanning import TimeSlices
 from distcron_app.transfer.sync import synchronizer
 from distcron_app.transfer.sync.post_migrate import sync_after_migrate
-from distcron_app.transfer.sync.synchronizer import SyncActor, SyncReport
+from distcron_app.transfer.sync.synchronizer import SyncReport
 from tests.code import Code
 from tests.factories import make_schedule, make_user
 from tests.messages import has_terms
@@ -36,7 +36,7 @@ WHO: dict[str, Any] = {"actor": "siti", "via": "admin"}
 
 
 def synced(**options: Any) -> SyncReport:
-    return synchronizer.sync(SyncActor(actor="cli:deploy"), **options)
+    return synchronizer.sync("cli:deploy", **options)
 
 
 def outcomes(report: SyncReport) -> dict[str, str]:
@@ -446,7 +446,7 @@ def test_a_dry_run_says_it_all_and_writes_nothing(code: Code) -> None:
 def test_the_requesting_user_is_audited(code: Code) -> None:
     user = make_user(username="ratna")
     code.define(DAILY)
-    synchronizer.sync(SyncActor(actor="ratna", user=user))
+    synchronizer.sync("ratna", user=user)
     assert AuditEntry.objects.get().user == user
 
 

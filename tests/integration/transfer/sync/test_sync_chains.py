@@ -32,7 +32,7 @@ JOB = "project.demo.heartbeat"
 
 
 def synced(**options: Any) -> synchronizer.SyncResult:
-    report = synchronizer.sync(synchronizer.SyncActor(actor="deploy"), **options)
+    report = synchronizer.sync("deploy", **options)
     return next(entry for entry in report.entries if entry.key == "close")
 
 
@@ -101,7 +101,7 @@ def test_an_open_run_starts_its_follower_after_the_parent_has_a_new_key(code):
     make_run(Schedule.objects.get(key="invoices"), "queued", trigger="manual")
     code.define(after("bills", key="close"), cron("0 2 29 2 *", key="bills"))
     for _deploy in range(2):
-        assert synchronizer.sync(synchronizer.SyncActor(actor="deploy")).problems == []
+        assert synchronizer.sync("deploy").problems == []
     assert [run.schedule.key for run in run_due()] == ["invoices", "close"]
     assert code_problems() == []
     synced()
@@ -212,7 +212,7 @@ class TestAParentThatAUserMade:
 
 def test_an_export_carries_the_links_from_schedules_in_code(code):
     code.define(DAILY)
-    synchronizer.sync(synchronizer.SyncActor(actor="deploy"))
+    synchronizer.sync("deploy")
     follower = make_schedule("close", kind="manual", cron="")
     link("invoices", "close")
     (row,) = ctl("export", "--json").data["schedules"]

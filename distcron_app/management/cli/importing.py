@@ -27,7 +27,16 @@ from distcron_app.operations import actions
 from distcron_app.operations.actor import REASON_LENGTH, Actor
 from distcron_app.operations.permissions import ADD_SCHEDULES, MANAGE_SCHEDULES
 from distcron_app.queries.documents.schedules import LINK_CHANGE
-from distcron_app.queries.json_schema import BOOLEAN, OBJECT, STRING, array, enum, nullable, record
+from distcron_app.queries.json_schema import (
+    BOOLEAN,
+    OBJECT,
+    STRING,
+    Document,
+    array,
+    enum,
+    nullable,
+    record,
+)
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.transfer import loading
 from distcron_app.transfer.allowlists import required_settings, unsafe_entries
@@ -37,24 +46,23 @@ from distcron_app.transfer.other_schedulers.scheduler_tables import SchedulerSou
 from distcron_app.transfer.plans import apply_plan, plan_import, unpaused
 
 STDIN = "-"
+_RESULT = Document[ImportResult](
+    **{"from": (STRING, lambda result: result.wanted.origin)},
+    outcome=(enum("created", "changed", "unchanged", "refused"), lambda result: result.outcome),
+    key=(nullable(STRING), lambda result: result.wanted.key or None),
+    words=(STRING, lambda result: result.words),
+    changed=(array(STRING), lambda result: list(result.changed)),
+    problems=(array(STRING), lambda result: list(result.problems)),
+    notes=(array(STRING), lambda result: _remarks(result)),
+    links=(array(LINK_CHANGE), lambda result: [change.as_json() for change in result.links]),
+)
 IMPORT_REPORT = record(
     dry_run=BOOLEAN,
     new_calendars=array(STRING),
     required_settings=OBJECT,
     warnings=array(STRING),
     removed=array(record(key=STRING, outcome=enum("paused", "unchanged"))),
-    schedules=array(
-        record(
-            {"from": STRING},
-            outcome=enum("created", "changed", "unchanged", "refused"),
-            key=nullable(STRING),
-            words=STRING,
-            changed=array(STRING),
-            problems=array(STRING),
-            notes=array(STRING),
-            links=array(LINK_CHANGE),
-        )
-    ),
+    schedules=array(_RESULT),
 )
 _COLUMNS = (
     Column(title=gettext_lazy("FROM"), flexible=True),
@@ -293,7 +301,7 @@ def show_report(
         console.json(
             source.verb,
             dry_run=dry_run,
-            schedules=[_serialize(result) for result in results],
+            schedules=_RESULT.serialize_all(results),
             new_calendars=new_calendars,
             required_settings=required,
             warnings=warnings,
@@ -396,19 +404,6 @@ def _notes(result: ImportResult) -> str:
     if result.changed:
         notes.insert(0, _("Changed fields: %s.") % ", ".join(result.changed))
     return " ".join(notes)
-
-
-def _serialize(result: ImportResult) -> dict[str, Any]:
-    return {
-        "from": result.wanted.origin,
-        "outcome": result.outcome,
-        "key": result.wanted.key or None,
-        "words": result.words,
-        "changed": list(result.changed),
-        "problems": list(result.problems),
-        "notes": _remarks(result),
-        "links": [change.as_json() for change in result.links],
-    }
 
 
 def _remarks(result: ImportResult) -> list[str]:

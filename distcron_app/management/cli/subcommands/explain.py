@@ -20,13 +20,14 @@ from distcron_app.queries.json_schema import (
     INTEGER,
     OBJECT,
     STRING,
+    Document,
     Schemas,
     iso,
     nullable,
     record,
 )
 from distcron_app.queries.time_explanations.explain import explain_time
-from distcron_app.queries.time_explanations.inquiry import Detail
+from distcron_app.queries.time_explanations.inquiry import Detail, TimeExplanation
 from distcron_app.timetable.rules import latest
 
 HELP = gettext_lazy("Explain why a schedule did or did not run at a given time.")
@@ -35,21 +36,16 @@ EXAMPLES = (
     "invoice-close --at 2026-11-27T19:00Z --json",
 )
 
-SCHEMAS: Schemas = {
-    "explain": [
-        record(
-            key=STRING,
-            timezone=STRING,
-            at=DATETIME,
-            code=STRING,
-            text=STRING,
-            run=nullable(INTEGER),
-            state=nullable(STRING),
-            reason=nullable(STRING),
-            facts=OBJECT,
-        )
-    ]
-}
+_EXPLANATION = Document[TimeExplanation](
+    at=(DATETIME, lambda it: iso(it.at)),
+    code=(STRING, lambda it: it.code),
+    text=(STRING, lambda it: it.sentence),
+    run=(nullable(INTEGER), lambda it: it.run and it.run.pk),
+    state=(nullable(STRING), lambda it: it.run and it.run.state),
+    reason=(nullable(STRING), lambda it: it.run and it.run.reason),
+    facts=(OBJECT, lambda it: {fact.code: _value(fact, iso) for fact in it.facts}),
+)
+SCHEMAS: Schemas = {"explain": [record(key=STRING, timezone=STRING, **_EXPLANATION["properties"])]}
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -73,18 +69,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         at = latest(schedule.timetable(), after=EPOCH, until=now) or now
     explanation = explain_time(schedule, at, now=now)
     if console.options.as_json:
-        console.json(
-            "explain",
-            key=schedule.key,
-            timezone=schedule.timezone,
-            at=iso(explanation.at),
-            code=explanation.code,
-            text=explanation.sentence,
-            run=explanation.run and explanation.run.pk,
-            state=explanation.run and explanation.run.state,
-            reason=explanation.run and explanation.run.reason,
-            facts={fact.code: _value(fact, iso) for fact in explanation.facts},
-        )
+        data = _EXPLANATION.serialize(explanation)
+        console.json("explain", key=schedule.key, timezone=schedule.timezone, **data)
         return
     zone = console.options.zone or schedule.timezone
     console.line(f"{times.format_datetime(explanation.at, zone)}  {explanation.sentence}", "bold")

@@ -32,6 +32,7 @@ from distcron_app.queries.json_schema import (
     BOOLEAN,
     INTEGER,
     STRING,
+    Document,
     Schemas,
     array,
     nullable,
@@ -50,16 +51,14 @@ from distcron_app.text.formatting import format_approximate, format_duration
 HELP = gettext_lazy("List, inspect or release locks.")
 EXAMPLES = ("--wide", "--level standard --json")
 
-_RELEASED = record(
-    name=STRING,
-    level=STRING,
-    schedule=nullable(STRING),
-    was_held=nullable(BOOLEAN),
-    problem=STRING,
-    fencing_token=nullable(INTEGER),
-    requeued=array(INTEGER),
-    lost=array(INTEGER),
+_RELEASE = Document[LockRelease](
+    was_held=(nullable(BOOLEAN), lambda result: result.was_held),
+    problem=(STRING, lambda result: result.problem),
+    fencing_token=(nullable(INTEGER), lambda result: result.fencing_token),
+    requeued=(array(INTEGER), lambda result: list(result.requeued)),
+    lost=(array(INTEGER), lambda result: list(result.lost)),
 )
+_RELEASED = record(name=STRING, level=STRING, schedule=nullable(STRING), **_RELEASE["properties"])
 SCHEMAS: Schemas = {
     "locks": [
         LOCK_REPORT,
@@ -182,7 +181,9 @@ def _release(console: Console, options: dict[str, Any]) -> None:
         lock.name, level=lock.level, run=lock.run, **actor_kwargs(user, options)
     )
     if console.options.as_json:
-        console.json("locks", released=_serialize_release(lock, result))
+        key = lock.schedule and lock.schedule.key
+        data = {"name": lock.name, "level": lock.level, "schedule": key}
+        console.json("locks", released=data | _RELEASE.serialize(result))
     else:
         console.line(f"{lock.handle}: {result.in_words()}")
     if result.problem:
@@ -311,19 +312,6 @@ def _ttl_text(lock: HeldLock) -> str:
 
 def _seconds_text(seconds: float) -> str:
     return str(formats.number_format(seconds, 1)) if seconds < 100 else str(math.floor(seconds))
-
-
-def _serialize_release(lock: HeldLock, result: LockRelease) -> dict[str, Any]:
-    return {
-        "name": lock.name,
-        "level": lock.level,
-        "schedule": lock.schedule and lock.schedule.key,
-        "was_held": result.was_held,
-        "problem": result.problem,
-        "fencing_token": result.fencing_token,
-        "requeued": list(result.requeued),
-        "lost": list(result.lost),
-    }
 
 
 _ACTIONS = {None: _list, "ttl": _show_one, "release": _release}

@@ -25,23 +25,32 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.restarts import RestartProgress, left_behind, update_progress
 from distcron_app.queries.cluster.retired_nodes import name_runs
 from distcron_app.queries.documents.nodes import FINISHING
-from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, enum, nullable, record
+from distcron_app.queries.json_schema import (
+    BOOLEAN,
+    STRING,
+    Document,
+    Schemas,
+    array,
+    enum,
+    nullable,
+    record,
+)
 from distcron_app.transfer.from_code.deploy_problems import code_problems, for_warning
 
 HELP = gettext_lazy("Load new code on the nodes, and let running jobs finish.")
 EXAMPLES = ("", "web-1 --drain-seconds 1h --json")
 
-_NODE = record(
-    node=STRING,
-    id=STRING,
-    outcome=enum("replaced", "failed", "timed_out", "unsupported"),
-    error=STRING,
-    new_id=nullable(STRING),
-    finishing=array(FINISHING),
-    directory=nullable(STRING),
-    release=nullable(STRING),
-    left_behind=BOOLEAN,
+_RESTART = Document[RestartProgress](
+    node=(STRING, lambda it: it.node.name),
+    id=(STRING, lambda it: str(it.node.pk)),
+    outcome=(enum("replaced", "failed", "timed_out", "unsupported"), lambda it: it.outcome),
+    error=(STRING, lambda it: it.error),
+    new_id=(nullable(STRING), lambda it: it.successor and str(it.successor.pk)),
+    finishing=(array(FINISHING), lambda it: FINISHING.serialize_all(it.finishing)),
+    directory=(nullable(STRING), lambda it: it.successor and it.successor.directory),
+    release=(nullable(STRING), lambda it: it.successor and it.successor.release),
 )
+_NODE = record(_RESTART["properties"], left_behind=BOOLEAN)
 SCHEMAS: Schemas = {"restart": [record(dry_run=BOOLEAN, nodes=array(_NODE))]}
 
 _POLL_SECONDS = 0.25
@@ -120,7 +129,7 @@ def _finish(
     dry_run: bool,
 ) -> None:
     if console.options.as_json:
-        nodes = [_serialize(each, each in behind) for each in restarts]
+        nodes = [_RESTART.serialize(each) | {"left_behind": each in behind} for each in restarts]
         console.json("restart", dry_run=dry_run, nodes=nodes)
     if not restarts:
         raise Exit(FAILED, _describe_no_nodes())
@@ -229,17 +238,3 @@ def _print_results(console: Console, restarts: list[RestartProgress]) -> list[Re
         elif each.outcome:
             console.error(f"{each.node.name}: {' '.join(each.error.split())}")
     return [each for each in restarts if each.outcome is None]
-
-
-def _serialize(restart: RestartProgress, is_behind: bool) -> dict[str, Any]:
-    return {
-        "node": restart.node.name,
-        "id": str(restart.node.pk),
-        "outcome": restart.outcome,
-        "error": restart.error,
-        "new_id": str(restart.successor.pk) if restart.successor else None,
-        "finishing": FINISHING.serialize_all(restart.finishing),
-        "directory": restart.successor.directory if restart.successor else None,
-        "release": restart.successor.release if restart.successor else None,
-        "left_behind": is_behind,
-    }

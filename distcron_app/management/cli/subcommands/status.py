@@ -35,6 +35,7 @@ from distcron_app.queries.json_schema import (
     NUMBER,
     OBJECT,
     STRING,
+    Document,
     Schemas,
     array,
     iso,
@@ -54,52 +55,6 @@ from distcron_app.text.formatting import LATENESS_LABELS
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")
-
-SCHEMAS: Schemas = {
-    "status": [
-        record(
-            at=DATETIME,
-            distcron=STRING,
-            healthy=BOOLEAN,
-            problems=array(STRING),
-            checks=OBJECT,
-            scheduler_healthy=BOOLEAN,
-            scheduler_problems=array(STRING),
-            warnings=array(STRING),
-            database=record(name=STRING, ping_ms=NUMBER),
-            locks=record(backend=STRING, answers=BOOLEAN, ping_ms=nullable(NUMBER), problem=STRING),
-            nodes=record(alive=COUNT, suspect=COUNT),
-            schedules=OBJECT,
-            overdue=COUNT,
-            running=COUNT,
-            over_limit=COUNT,
-            queued=COUNT,
-            lost_24h=COUNT,
-            failed_24h=COUNT,
-            maintenance=BOOLEAN,
-        )
-    ]
-}
-
-_MAX_LISTED = 5  # The most schedules that are named for each check.
-
-
-def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument(
-        "--scheduler-only",
-        action="store_true",
-        help=_(
-            "Fail only if the locks or all nodes are unavailable, a node cannot send alerts, a "
-            "schedule is overdue, or a run was lost in the last 24 hours."
-        ),
-    )
-    add_watch(parser)
-
-
-def handle(console: Console, options: dict[str, Any]) -> None:
-    watch(
-        console, options["watch"], lambda: _show(console, scheduler_only=options["scheduler_only"])
-    )
 
 
 class _Status:
@@ -138,11 +93,67 @@ class _Status:
         self.queued += Run.objects.filter(state=Run.State.CLAIMED).count()
 
 
+_LOCKS = Document[_Status](
+    backend=(STRING, lambda status: status.locks),
+    answers=(BOOLEAN, lambda status: status.locks_ms is not None),
+    ping_ms=(nullable(NUMBER), lambda status: status.locks_ms),
+    problem=(STRING, lambda status: status.locks_problem),
+)
+_STATUS = Document[_Status](
+    at=(DATETIME, lambda status: iso(status.now)),
+    distcron=(STRING, lambda status: distcron_app.__version__),
+    healthy=(BOOLEAN, lambda status: status.health.is_healthy),
+    problems=(array(STRING), lambda status: status.health.problems),
+    checks=(OBJECT, lambda status: status.health.checks),
+    scheduler_healthy=(BOOLEAN, lambda status: status.scheduler_health.is_healthy),
+    scheduler_problems=(array(STRING), lambda status: status.scheduler_health.problems),
+    warnings=(array(STRING), lambda status: _warnings(status)),
+    database=(
+        record(name=STRING, ping_ms=NUMBER),
+        lambda status: {"name": status.database, "ping_ms": status.database_ms},
+    ),
+    locks=(_LOCKS, _LOCKS.serialize),
+    nodes=(
+        record(alive=COUNT, suspect=COUNT),
+        lambda status: {"alive": status.alive, "suspect": status.nodes["suspect"]},
+    ),
+    schedules=(OBJECT, lambda status: status.schedules),
+    overdue=(COUNT, lambda status: status.health.checks["overdue"]),
+    running=(COUNT, lambda status: status.running),
+    over_limit=(COUNT, lambda status: status.over_limit),
+    queued=(COUNT, lambda status: status.queued),
+    lost_24h=(COUNT, lambda status: status.lost),
+    failed_24h=(COUNT, lambda status: status.failed),
+    maintenance=(BOOLEAN, lambda status: status.members.maintenance is not None),
+)
+SCHEMAS: Schemas = {"status": [_STATUS]}
+
+_MAX_LISTED = 5  # The most schedules that are named for each check.
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--scheduler-only",
+        action="store_true",
+        help=_(
+            "Fail only if the locks or all nodes are unavailable, a node cannot send alerts, a "
+            "schedule is overdue, or a run was lost in the last 24 hours."
+        ),
+    )
+    add_watch(parser)
+
+
+def handle(console: Console, options: dict[str, Any]) -> None:
+    watch(
+        console, options["watch"], lambda: _show(console, scheduler_only=options["scheduler_only"])
+    )
+
+
 def _show(console: Console, *, scheduler_only: bool) -> None:
     """Print the status. Raise Exit if it is unhealthy."""
     status = _Status()
     if console.options.as_json:
-        console.json("status", **_serialize(status))
+        console.json("status", **_STATUS.serialize(status))
     else:
         columns = [Column(title=""), Column(title=""), Column(title="", flexible=True)]
         console.table(columns, list(_rows(status)), has_header=False)
@@ -264,35 +275,7 @@ def _schedule_summary(status: _Status) -> str:
     return ", ".join(parts) or _("none yet")
 
 
-def _serialize(status: _Status) -> dict[str, Any]:
-    return {
-        "at": iso(status.now),
-        "distcron": distcron_app.__version__,
-        "healthy": status.health.is_healthy,
-        "problems": status.health.problems,
-        "checks": status.health.checks,
-        "scheduler_healthy": status.scheduler_health.is_healthy,
-        "scheduler_problems": status.scheduler_health.problems,
-        "warnings": [
-            *status.zone_data,
-            *status.unserved,
-            *map(str, status.health.verdicts.full_slots),
-            *(f"{_('not synced')}: {text}" for text in _unsynced_lines(status.health)),
-        ],
-        "database": {"name": status.database, "ping_ms": status.database_ms},
-        "locks": {
-            "backend": status.locks,
-            "answers": status.locks_ms is not None,
-            "ping_ms": status.locks_ms,
-            "problem": status.locks_problem,
-        },
-        "nodes": {"alive": status.alive, "suspect": status.nodes["suspect"]},
-        "schedules": status.schedules,
-        "overdue": status.health.checks["overdue"],
-        "running": status.running,
-        "over_limit": status.over_limit,
-        "queued": status.queued,
-        "lost_24h": status.lost,
-        "failed_24h": status.failed,
-        "maintenance": status.members.maintenance is not None,
-    }
+def _warnings(status: _Status) -> list[str]:
+    unsynced = (f"{_('not synced')}: {text}" for text in _unsynced_lines(status.health))
+    full_slots = map(str, status.health.verdicts.full_slots)
+    return [*status.zone_data, *status.unserved, *full_slots, *unsynced]

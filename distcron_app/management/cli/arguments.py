@@ -90,42 +90,24 @@ def add_output_flags(parser: CommandParser, *, default: object = None) -> None:
 
     Subparsers pass ``default=SUPPRESS`` so as not to reset flags given before the subcommand.
     """
-    group = parser.add_argument_group(_("output"))
-    flag = False if default is None else default
+    group = parser.add_argument_group(_("output"), argument_default=default)
     group.add_argument(
-        "--json",
-        action="store_true",
-        dest="as_json",
-        default=flag,
-        help=_("Print one JSON object."),
+        "--json", action="store_true", dest="as_json", help=_("Print one JSON object.")
     )
     group.add_argument(
-        "--jsonl",
-        action="store_true",
-        dest="as_jsonl",
-        default=flag,
-        help=_("Print one JSON object per line."),
+        "--jsonl", action="store_true", dest="as_jsonl", help=_("Print one JSON object per line.")
     )
+    group.add_argument("--no-header", action="store_true", help=_("Omit the column headers."))
     group.add_argument(
-        "--no-header", action="store_true", default=flag, help=_("Omit the column headers.")
-    )
-    group.add_argument(
-        "--wide", action="store_true", default=flag, help=_("Show all columns without truncating.")
+        "--wide", action="store_true", help=_("Show all columns without truncating.")
     )
     zones = group.add_mutually_exclusive_group()
-    zones.add_argument("--utc", action="store_true", default=flag, help=_("Show times in UTC."))
+    zones.add_argument("--utc", action="store_true", help=_("Show times in UTC."))
     zones.add_argument(
-        "--tz",
-        metavar="ZONE",
-        default=default,
-        help=_("Show times in this time zone, e.g. Asia/Jakarta."),
+        "--tz", metavar="ZONE", help=_("Show times in this time zone, e.g. Asia/Jakarta.")
     )
-    group.add_argument(
-        "--lang", metavar="LANGUAGE", default=default, help=_("Output language: en or id.")
-    )
-    group.add_argument(
-        "-q", "--quiet", action="store_true", default=flag, help=_("Print only data and errors.")
-    )
+    group.add_argument("--lang", metavar="LANGUAGE", help=_("Output language: en or id."))
+    group.add_argument("-q", "--quiet", action="store_true", help=_("Print only data and errors."))
 
 
 def integer_between(low: int, high: int) -> Callable[[str], int]:
@@ -199,26 +181,21 @@ def _named_value(text: str) -> tuple[str, str]:
 
 def add_django_flags(parser: CommandParser) -> None:
     """Accept Django's standard flags after the subcommand too."""
-    group = parser.add_argument_group(_("Django"))
-    hidden = argparse.SUPPRESS
+    group = parser.add_argument_group(_("Django"), argument_default=argparse.SUPPRESS)
     group.add_argument(
         "-v",
         "--verbosity",
         type=int,
         choices=[0, 1, 2, 3],
-        default=hidden,
         help=_("Verbosity level; 0 is the same as --quiet."),
     )
-    group.add_argument("--settings", default=hidden, help=_("Python path of the settings module."))
+    group.add_argument("--settings", help=_("Python path of the settings module."))
+    group.add_argument("--pythonpath", help=_("Directory to add to the Python path."))
     group.add_argument(
-        "--pythonpath", default=hidden, help=_("Directory to add to the Python path.")
+        "--traceback", action="store_true", help=_("Show the traceback of an error.")
     )
-    for name, text in (
-        ("--traceback", _("Show the traceback of an error.")),
-        ("--no-color", _("Disable coloured output.")),
-        ("--force-color", _("Force coloured output.")),
-    ):
-        group.add_argument(name, action="store_true", default=hidden, help=text)
+    group.add_argument("--no-color", action="store_true", help=_("Disable coloured output."))
+    group.add_argument("--force-color", action="store_true", help=_("Force coloured output."))
 
 
 def filter_text(text: str) -> str:

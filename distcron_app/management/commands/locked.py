@@ -48,16 +48,6 @@ class Command(BaseCommand):
     # Skip the system checks: this command needs no database, and crontabs use it for programs
     # unrelated to Django.
     requires_system_checks: tuple[str, ...] = ()
-    _command_argv: Sequence[str] = ()
-
-    def run_from_argv(self, argv: list[str]) -> None:
-        """Parse the options before the first ``--``, and keep the rest verbatim."""
-        if "--" in argv:
-            # Some versions of argparse would remove a second "--" that belongs to the command.
-            index = argv.index("--") + 1
-            self._command_argv = argv[index:]
-            argv = argv[: index + 1]
-        super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.description = _("Run any command under a lock, without a shell.")
@@ -126,7 +116,7 @@ class Command(BaseCommand):
             raise Exit(
                 FAILED, _("%s is not supported on Windows. Use Linux, macOS or WSL.") % "locked"
             )
-        argv = self._command_argv or options["command"]
+        argv = options["command"]
         try:
             with lock(
                 options["name"],
@@ -156,7 +146,7 @@ class Command(BaseCommand):
                 if stop_on_loss:
                     child.stop()
                     return LEASE_LOST
-                child.wait()
+                child.process.wait()
             watchdog.dismiss()
         return child.exit_code
 
@@ -171,14 +161,15 @@ class Command(BaseCommand):
 class _ChildProcess:
     """The command's process. It gets its own process group unless stdin is a terminal."""
 
+    process: subprocess.Popen[bytes]  # set by start()
+
     def __init__(self, argv: Sequence[str]) -> None:
         self._argv = argv
         # On a terminal, keep the command in this process's group. A separate group would be in the
         # background: it would be stopped when it reads from the terminal, and would not receive
         # Ctrl-C.
         self._has_terminal = sys.stdin is not None and sys.stdin.isatty()
-        self._process: subprocess.Popen[bytes] | None = None
-        self._ended = threading.Event()
+        self._has_started = False
         self._pending_signals: list[int] = []
         # A StopCounter filters out duplicates of a stop signal. Use one for each signal, so that a
         # SIGTERM right after a SIGINT is still forwarded: the command may ignore one and obey the
@@ -189,7 +180,7 @@ class _ChildProcess:
     @property
     def exit_code(self) -> int:
         """Return the exit code as a shell reports it."""
-        code = 0 if self._process is None else self._process.returncode
+        code: int = self.process.returncode
         return code if code >= 0 else _SIGNALLED - code
 
     @contextlib.contextmanager
@@ -213,7 +204,7 @@ class _ChildProcess:
     def start(self, watchdog: CommandWatchdog) -> None:
         """Start the command, or raise the exit error that a shell would report."""
         try:
-            self._process = subprocess.Popen(  # noqa: S603 - the command is the caller's
+            self.process = subprocess.Popen(  # noqa: S603 - the command is the caller's
                 self._argv,
                 env=watchdog.environment,
                 process_group=None if self._has_terminal else 0,
@@ -225,19 +216,16 @@ class _ChildProcess:
                 _("command %(word)r: cannot be started, %(cause)s.")
                 % {"word": self._argv[0], "cause": error.strerror},
             ) from error
-        watchdog.watch(self._process.pid)
-        threading.Thread(target=self._reap, daemon=True).start()
+        watchdog.watch(self.process.pid)
+        self._has_started = True
         for signum in self._pending_signals:
             self._send(signum)
 
     def has_ended(self) -> bool:
         """Wait briefly, and return True if the command has exited."""
-        return self._clock.wait(self._ended, _POLL_SECONDS)
-
-    def wait(self) -> None:
-        """Wait until the command exits. Signals are still forwarded."""
-        while not self.has_ended():
-            pass
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.process.wait(_POLL_SECONDS)
+        return self.process.returncode is not None
 
     def stop(self) -> None:
         """Send SIGTERM to the process group, and SIGKILL after ten seconds."""
@@ -249,36 +237,29 @@ class _ChildProcess:
                 self._send(signal.SIGKILL)
                 break
             self._clock.wait(threading.Event(), _POLL_SECONDS)
-        self.wait()
-
-    def _reap(self) -> None:
-        if self._process is not None:
-            self._process.wait()
-        self._ended.set()
+        self.process.wait()
 
     def _forward(self, signum: int, frame: FrameType | None) -> None:
         if signum in self._stops and not self._stops[signum].add_signal():
             return
-        if self._process is None:
+        if not self._has_started:
             self._pending_signals.append(signum)
         elif not (signum == signal.SIGINT and self._has_terminal):
             # SIGINT is not forwarded on a terminal, which sends Ctrl-C to the command itself.
             self._send(signum)
 
     def _send(self, signum: int) -> None:
-        if self._process is None or (self._has_terminal and self._ended.is_set()):
-            return
         with contextlib.suppress(ProcessLookupError, PermissionError):
             if self._has_terminal:
-                os.kill(self._process.pid, signum)
+                self.process.send_signal(signum)
             else:
-                os.killpg(self._process.pid, signum)
+                os.killpg(self.process.pid, signum)
 
     def _group_has_exited(self) -> bool:
-        if self._process is None or self._has_terminal:
+        if self._has_terminal:
             return True
         try:
-            os.killpg(self._process.pid, 0)
+            os.killpg(self.process.pid, 0)
         # macOS raises PermissionError if only zombies are left.
         except ProcessLookupError, PermissionError:
             return True

@@ -202,7 +202,7 @@ def apply_with_progress(
     console: Console, source: ImportSource, plan: Sequence[ImportResult], actor: Actor
 ) -> list[ImportResult]:
     progress = Progress(console, len(plan), _("%(count)s of %(goal)s schedules"))
-    with defer_interrupt() as stopped:
+    with defer_interrupt() as stopped, progress:
 
         def should_continue(count: int) -> bool:
             progress.show(count)
@@ -211,10 +211,7 @@ def apply_with_progress(
             origins = [item.origin for item in source.wanted[count - 1 : count + 1]]
             return not stopped.is_set() or origins[0] == origins[-1]
 
-        try:
-            return apply_plan(plan, actor, should_continue)
-        finally:
-            progress.end()
+        return apply_plan(plan, actor, should_continue)
 
 
 def exit_if_skipped(entries: Sequence[ImportResult]) -> None:

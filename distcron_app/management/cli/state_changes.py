@@ -209,16 +209,15 @@ def _show_counts(console: Console, counts: Sequence[tuple[str, int]]) -> None:
 def _show(
     console: Console, schedules: Sequence[Schedule], changed: set[int], changed_label: str
 ) -> None:
-    columns: tuple[Column, ...] = (
+    columns = (
         Column(title=_("STATE")),
         Column(title=_("KEY"), flexible=True),
         Column(title=_("CHANGE")),
         Column(title=_("REASON"), flexible=True),
+        Column(title=_("UNTIL"), sparse=True),
     )
-    if any(schedule.paused_until for schedule in schedules):
-        columns += (Column(title=_("UNTIL")),)
     now = database_now()
-    all_cells: list[list[Cell | str]] = [
+    rows: list[list[Cell | str]] = [
         [
             states.cell(schedule.state, schedule.state_label),
             schedule.handle,
@@ -228,7 +227,6 @@ def _show(
         ]
         for schedule in schedules
     ]
-    rows = [row[: len(columns)] for row in all_cells]
     if rows:
         console.table(columns, rows)
 

@@ -72,13 +72,17 @@ class OutputOptions:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """A table column. Narrow terminals shrink ``flexible`` ones and drop ``optional`` ones."""
+    """A table column. Narrow terminals shrink ``flexible`` ones and drop ``optional`` ones.
+
+    A ``sparse`` column is left out if all of its cells are empty or a dash.
+    """
 
     title: object
     flexible: bool = False
     optional: bool = False
     right: bool = False
     wide_only: bool = False
+    sparse: bool = False
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -234,6 +238,7 @@ class Console:
             index
             for index, column in enumerate(columns)
             if self.options.is_wide or not column.wide_only
+            if not column.sparse or any(row[index] not in ("", "-") for row in rows)
         ]
         shown = [columns[index] for index in visible]
         cells = [[self._cell(row[index]) for index in visible] for row in rows]

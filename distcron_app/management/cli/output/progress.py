@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
+from typing import Self
 
 from django.utils.translation import gettext as _
 
@@ -69,11 +70,13 @@ class Progress:
             self._printed_at = now
             self._console.info(self._text(count))
 
-    def end(self) -> None:
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
         """Terminate the progress line."""
         if self._is_open:
             self._console.err.write("")
-            self._is_open = False
 
     def _text(self, count: int) -> str:
         # Raise the total if necessary, because more work may have appeared since it was counted.
@@ -94,13 +97,10 @@ class Progress:
 def work_through(console: Console, batch: Batch, step: Callable[[], object]) -> None:
     """Call ``step`` until the batch is empty or Ctrl-C is pressed, and show the progress."""
     progress = Progress(console, batch.total, _("%(count)s of %(goal)s done"))
-    with defer_interrupt() as stopped:
-        try:
-            while batch.ids and not stopped.is_set():
-                step()
-                progress.show(batch.done)
-        finally:
-            progress.end()
+    with defer_interrupt() as stopped, progress:
+        while batch.ids and not stopped.is_set():
+            step()
+            progress.show(batch.done)
     for text in batch.describe_skipped():
         console.info(text, "yellow")
 

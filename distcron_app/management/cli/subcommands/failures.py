@@ -49,8 +49,8 @@ _COLUMNS = (
     Column(title=gettext_lazy("FIRST"), optional=True),
     Column(title=gettext_lazy("LATEST RUN"), right=True),
     Column(title=gettext_lazy("NODES"), wide_only=True),
+    Column(title=gettext_lazy("SILENCED UNTIL"), sparse=True),
 )
-_SILENCED = Column(title=gettext_lazy("SILENCED UNTIL"))
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -80,7 +80,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if not groups:
         console.info(_("No failures since %s.") % since)
         return
-    all_cells: list[list[Cell | str]] = [
+    rows: list[list[Cell | str]] = [
         [
             str(group.count),
             *_subject(group, by_job=by_job),
@@ -96,9 +96,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         for group in groups
     ]
     columns = [_RUNS, *(_JOB_COLUMNS if by_job else _SCHEDULE_COLUMNS), *_COLUMNS]
-    if any(group.silence for group in groups):
-        columns.append(_SILENCED)
-    console.table(columns, [row[: len(columns)] for row in all_cells])
+    console.table(columns, rows)
     newest = groups[0].newest.pk
     hint = _("Failures since %(since)s. For the latest: python manage.py schedulerctl show %(run)d")
     console.info(hint % {"since": since, "run": newest})

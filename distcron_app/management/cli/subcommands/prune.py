@@ -106,15 +106,13 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             progress.show(count)
             return not stopped.is_set()
 
-        try:
+        with progress:
             counts.deleted = actions.PRUNE.perform(
                 limits,
                 **actor_kwargs(user, options),
                 batch=options["batch"],
                 should_continue=should_continue,
             )
-        finally:
-            progress.end()
         counts.deleted_one_offs = actions.PRUNE_ONE_OFFS.perform(
             limits.schedule_id,
             **actor_kwargs(user, options),

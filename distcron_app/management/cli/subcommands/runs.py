@@ -32,8 +32,12 @@ SCHEMAS: Schemas = {
     ]
 }
 
-_COLUMNS = (RUN_COLUMNS[0], Column(title=gettext_lazy("KEY"), flexible=True), *RUN_COLUMNS[1:])
-_CALL = Column(title=gettext_lazy("CALL"), flexible=True)
+_COLUMNS = (
+    RUN_COLUMNS[0],
+    Column(title=gettext_lazy("KEY"), flexible=True),
+    *RUN_COLUMNS[1:],
+    Column(title=gettext_lazy("CALL"), flexible=True, sparse=True),
+)
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -77,4 +81,4 @@ def _show_table(console: Console, page: RunListPage, zone_name: str) -> None:
     for run, call in page.with_calls():
         run_id, *cells = run_row(run, zone_name, now)
         rows.append([run_id, schedule_handle(run), *cells, call])
-    console.table([*_COLUMNS, _CALL] if any(row[-1] for row in rows) else _COLUMNS, rows)
+    console.table(_COLUMNS, rows)

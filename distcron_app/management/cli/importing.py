@@ -15,7 +15,10 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.management.cli.arguments import add_change_flags, add_if_missing, add_pairs
 from distcron_app.management.cli.exits import INTERRUPTED, NOT_FOUND, PARTIAL, USAGE, Exit, Notice
-from distcron_app.management.cli.lookup import actor_kwargs, actor_name, permitted_user
+from distcron_app.management.cli.lookup import (
+    actor_kwargs,
+    permitted_actor,
+)
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.progress import (
     Progress,
@@ -164,13 +167,8 @@ def import_valid_entries(console: Console, options: dict[str, Any], source: Impo
 
 
 def import_actor(options: dict[str, Any], source: ImportSource) -> Actor:
-    user = permitted_user(options["user"], ADD_SCHEDULES, MANAGE_SCHEDULES)
-    return Actor(
-        actor_name(user),
-        user,
-        via="cli",
-        reason=options["reason"] or _("Imported from %s") % source.name,
-    )
+    reason = options["reason"] or _("Imported from %s") % source.name
+    return permitted_actor(options | {"reason": reason}, ADD_SCHEDULES, MANAGE_SCHEDULES)
 
 
 def review_plan(

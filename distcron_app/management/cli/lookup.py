@@ -23,7 +23,9 @@ from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit, usage_erro
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.times import parse_since
 from distcron_app.models import Node, Run, Schedule, ScheduleQuerySet
-from distcron_app.operations.actions import Action, MissingPermission
+from distcron_app.operations.actions import Action
+from distcron_app.operations.actor import Actor, identify
+from distcron_app.operations.permissions import require
 from distcron_app.platforms import user_id
 from distcron_app.queries.json_schema import iso
 from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
@@ -137,7 +139,12 @@ def authorize(
     return user
 
 
-def permitted_user(username: str | None, *permissions: str | None) -> AbstractBaseUser | None:
+def permitted_actor(options: dict[str, Any], *permissions: str) -> Actor:
+    """Return the actor for a schedule change, after checking the permissions of ``--user``."""
+    return identify(**actor_kwargs(permitted_user(options["user"], *permissions), options))
+
+
+def permitted_user(username: str | None, *permissions: str) -> AbstractBaseUser | None:
     """Return the ``--user`` account, or None if none was given.
 
     Fail if the user is unknown or lacks a permission. Nothing is checked without ``--user``,
@@ -157,9 +164,7 @@ def permitted_user(username: str | None, *permissions: str | None) -> AbstractBa
             user = users.get(**{user_model.USERNAME_FIELD: username})
     except user_model.DoesNotExist:
         raise Exit(NOT_FOUND, _("user %r: not found.") % username) from None
-    for permission in filter(None, permissions):
-        if not user.has_perm(permission):
-            raise MissingPermission(username, permission)
+    require(user, permissions)
     return cast("AbstractBaseUser", user)
 
 

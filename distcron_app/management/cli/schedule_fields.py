@@ -19,12 +19,10 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.conversion import TEXT_KINDS, Parameter
 from distcron_app.management.cli.arguments import add_pairs
 from distcron_app.management.cli.exits import USAGE, Exit
-from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console, wrap
 from distcron_app.management.cli.output.times import zone_for_times
 from distcron_app.models import Schedule, default_timezone
-from distcron_app.operations.actor import Actor
 from distcron_app.parsing.arguments import parse_argument
 from distcron_app.queries.scheduling.duplicates import Outline, find_duplicates
 from distcron_app.queries.scheduling.schedules import (
@@ -116,12 +114,6 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
                     time = times.format_datetime(at, schedule.timezone)
                     values = {"key": schedule.key, "field": name, "time": time, "project": project}
                     console.cautions(message % values)
-
-
-def permitted_actor(options: dict[str, Any], permission: str) -> Actor:
-    """Return the actor for a schedule change. Raise Exit if the permission is missing."""
-    user = permitted_user(options["user"], permission)
-    return Actor(actor_name(user), user, via="cli", reason=options["reason"])
 
 
 def parse_assignments(key: str, pairs: Sequence[tuple[str, str]]) -> ImportEntry:

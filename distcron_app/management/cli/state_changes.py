@@ -80,7 +80,7 @@ def change_state(
         changed, is_interrupted = _change_all(console, options, action, eligible, action_options)
     else:
         # Explicit keys need no confirmation.
-        result = action.perform(eligible, reason=options["reason"], **action_options)
+        result = action.perform(eligible, **action_options)
         changed = {schedule.pk for schedule in result.changed}
     rows = Schedule.objects.only(*_COLUMNS).in_bulk([schedule.pk for schedule in selected])
     after = [rows.get(schedule.pk, schedule) for schedule in selected]
@@ -160,7 +160,6 @@ def _change_all(
     rows = [(schedule.pk, schedule.state_at) for schedule in schedules]
     batch = selections.batch_of(rows, options["pause_reason"] or "")
     batch.is_by_filter = True
-    action_options = action_options | {"reason": options["reason"]}
     changed: set[int] = set()
 
     def step() -> None:

@@ -35,7 +35,6 @@ class Command(BaseCommand):
     # The command line's words, which select the subcommands to import. None under call_command(),
     # which accepts the options of every subcommand as keywords.
     _words: list[str] | None = None
-    _is_from_shell = False
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_output_flags(parser)
@@ -45,7 +44,6 @@ class Command(BaseCommand):
         return distcron_app.__version__
 
     def run_from_argv(self, argv: list[str]) -> None:
-        self._is_from_shell = True
         self._words = argv[2:]
         # Activate the language before parsing, to translate help and usage errors.
         language = _language(_given_language(argv))
@@ -56,7 +54,7 @@ class Command(BaseCommand):
 
     def execute(self, *args: Any, **options: Any) -> str | None:
         """Run the subcommand. From a shell, print any error and exit with its code."""
-        if not self._is_from_shell:
+        if self._words is None:
             return super().execute(*args, **options)
         try:
             return self._execute_and_flush(*args, **options)

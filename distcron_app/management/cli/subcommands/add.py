@@ -21,6 +21,7 @@ from distcron_app.management.cli.arguments import (
     add_timezone,
 )
 from distcron_app.management.cli.exits import REFUSED, USAGE, Exit, usage_errors
+from distcron_app.management.cli.lookup import permitted_actor
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
     add_set_flag,
@@ -30,7 +31,6 @@ from distcron_app.management.cli.schedule_fields import (
     merge_arguments,
     next_run_time,
     parse_assignments,
-    permitted_actor,
     validate_cron_lines,
     warn_about_change,
 )

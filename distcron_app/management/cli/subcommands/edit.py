@@ -16,7 +16,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.management.cli.arguments import add_change_flags, add_timezone
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, USAGE, Exit
 from distcron_app.management.cli.importing import file_errors_as_exits
-from distcron_app.management.cli.lookup import find_schedule
+from distcron_app.management.cli.lookup import find_schedule, permitted_actor
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
     add_set_flag,
@@ -24,7 +24,6 @@ from distcron_app.management.cli.schedule_fields import (
     format_next_run,
     next_run_time,
     parse_assignments,
-    permitted_actor,
     warn_about_change,
 )
 from distcron_app.management.cli.standstill import warn_of_standstill

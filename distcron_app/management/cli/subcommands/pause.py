@@ -40,7 +40,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         zone_name = console.options.zone or _common_zone(selected_schedules(options))
         until = until_option(options["until"], zone_name)
         until = end_before_day(options["until"], zone_for_times(zone_name)) or until
-    change_state(console, options, actions.PAUSE, until=until, **actor_kwargs(user))
+    change_state(console, options, actions.PAUSE, until=until, **actor_kwargs(user, options))
 
 
 def _common_zone(schedules: Sequence[Schedule]) -> str:

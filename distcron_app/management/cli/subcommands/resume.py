@@ -61,7 +61,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         console.info(describe_held(held))
     if warning := describe_dropped_one_offs(ids, missed):
         console.info(f"{warning} {_advice(options)}", "yellow")
-    change_state(console, options, actions.RESUME, missed=missed, **actor_kwargs(user))
+    change_state(console, options, actions.RESUME, missed=missed, **actor_kwargs(user, options))
     warn_of_standstill(console)
 
 

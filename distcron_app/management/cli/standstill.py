@@ -50,19 +50,16 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
         return
     headline, command = _("No scheduler is running."), "python manage.py runscheduler"
     if members.is_triggered:
-        parts = [
-            headline,
-            _("A trigger was missed. Check what starts this command:"),
-            command,
-            "--once",
-        ]
+        advice = _("A trigger was missed. Check what starts this command:")
+        text = f"{headline} {advice} {command} --once"
     elif has_queued_run:
-        parts = [
-            _("No node is alive, so the run stays queued. Start one: python manage.py runscheduler")
-        ]
+        text = _(
+            "No node is alive, so the run stays queued. Start one: python manage.py runscheduler"
+        )
     else:
-        parts = [headline, _("Start a node to run jobs:"), command]
-    console.info(" ".join(parts), "yellow")
+        advice = _("Start a node to run jobs:")
+        text = f"{headline} {advice} {command}"
+    console.info(text, "yellow")
     console.has_warned_of_nodes = True
 
 

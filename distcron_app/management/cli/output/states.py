@@ -1,6 +1,5 @@
 """Symbols, labels and colours of states."""
 
-from distcron_app.lifecycle.nodes import STATE_LABELS
 from distcron_app.management.cli.output.console import Cell
 from distcron_app.models import Run, Schedule
 from distcron_app.text.formatting import state_icon
@@ -18,7 +17,3 @@ def schedule_label(state: str) -> str:
 
 def run_label(state: str) -> str:
     return str(Run.State(state).label)
-
-
-def node_label(state: str) -> str:
-    return str(STATE_LABELS[state])

@@ -1,6 +1,5 @@
 """``schedulerctl backfills``."""
 
-from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
@@ -89,11 +88,10 @@ def _list(console: Console, options: dict[str, Any]) -> None:
     if console.options.as_json:
         data = [serialize_backfill(row, progress[row.pk]) for row in rows]
         console.json("backfills", backfills=data)
-        return
-    if rows:
-        console.table(_COLUMNS, _table(rows, progress, console.options.zone))
-        return
-    if options["all"]:
+    elif rows:
+        zone, now = console.options.zone, database_now()
+        console.table(_COLUMNS, [_row(row, progress[row.pk], zone, now) for row in rows])
+    elif options["all"]:
         console.info(
             _(
                 "No backfills yet. To preview one: "
@@ -109,29 +107,22 @@ def _list(console: Console, options: dict[str, Any]) -> None:
         )
 
 
-def _table(
-    rows: Sequence[Backfill], progress: dict[int, BackfillProgress], display_zone: str
-) -> list[list[Cell | str]]:
-    now = database_now()
-    table: list[list[Cell | str]] = []
-    for row in rows:
-        result = progress[row.pk]
-        zone_name = display_zone or _zone_of(row)
-        table.append(
-            [
-                str(row.pk),
-                _state(row, result),
-                row.schedule.key if row.schedule else row.schedule_name,
-                times.format_short_datetime(row.first_at, zone_name, now),
-                times.format_short_datetime(row.last_at, zone_name, now),
-                str(result.total),
-                f"{result.percent} %",
-                _remaining(result, now) or "-",
-                row.by,
-                row.reason,
-            ]
-        )
-    return table
+def _row(
+    backfill: Backfill, progress: BackfillProgress, zone: str, now: datetime
+) -> list[Cell | str]:
+    zone_name = zone or _zone_of(backfill)
+    return [
+        str(backfill.pk),
+        _state(backfill, progress),
+        backfill.schedule.key if backfill.schedule else backfill.schedule_name,
+        times.format_short_datetime(backfill.first_at, zone_name, now),
+        times.format_short_datetime(backfill.last_at, zone_name, now),
+        str(progress.total),
+        f"{progress.percent} %",
+        _remaining(progress, now) or "-",
+        backfill.by,
+        backfill.reason,
+    ]
 
 
 def _show(console: Console, verb: str, backfill: Backfill, **data: Any) -> None:

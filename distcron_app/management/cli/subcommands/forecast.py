@@ -82,19 +82,15 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             [[f"  {times.format_datetime(at, zone)}", str(count), ""] for at, count in busiest],
             has_header=False,
         )
-    console.line(_total(result, options["hours"]))
-
-
-def _bar(count: int, peak: int) -> str:
-    """Return a proportional bar, at least one cell long for a non-zero count."""
-    return "▓" * (-(-count * _BAR_CELLS // peak) if count else 0)
-
-
-def _total(result: forecast.Forecast, hours: int) -> str:
-    params = {"runs": result.total, "hours": hours, "count": result.schedules}
     message = ngettext(
         "%(runs)d runs in %(hours)d h from %(count)d active schedule.",
         "%(runs)d runs in %(hours)d h from %(count)d active schedules.",
         result.schedules,
     )
-    return message % params
+    params = {"runs": result.total, "hours": options["hours"], "count": result.schedules}
+    console.line(message % params)
+
+
+def _bar(count: int, peak: int) -> str:
+    """Return a proportional bar, at least one cell long for a non-zero count."""
+    return "▓" * (-(-count * _BAR_CELLS // peak) if count else 0)

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from django.core.management.base import CommandParser
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.importing import (
@@ -20,8 +19,7 @@ EXAMPLES = ("--dry-run", "--job shop.jobs.close=invoice_close --paused --yes")
 SCHEMAS: Schemas = {"import-django-q": [IMPORT_REPORT]}
 
 
-def add_arguments(parser: CommandParser) -> None:
-    add_scheduler_flags(parser)
+add_arguments = add_scheduler_flags
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:

@@ -103,15 +103,15 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _row(status: ScheduleStatus, zone: str) -> list[Cell | str]:
-    schedule = status.schedule
+    schedule, at = status.schedule, status.next_effective_run_at
     words = schedule.in_words()
     return [
         _state(status),
         schedule.key,
         " · ".join(filter(None, (words, zone_to_name(schedule, words)))),
         _last(status),
-        _next(status, zone or schedule.timezone),
-        _time_until_next(status),
+        times.format_short_datetime(at, zone or schedule.timezone, status.now) if at else "-",
+        format_relative(at, status.now) if at else "",
         "-" if status.median_seconds is None else format_duration(status.median_seconds),
         _streak(status.failures_in_a_row),
         shown_name(schedule.job, schedule.arguments),
@@ -170,16 +170,6 @@ def _last(status: ScheduleStatus) -> Cell:
 def _streak(failures: int) -> Cell:
     shown = "✖" * min(failures, _MAX_STREAK)
     return Cell(shown + ("+" if failures > _MAX_STREAK else ""), "red")
-
-
-def _next(status: ScheduleStatus, zone: str) -> str:
-    at = status.next_effective_run_at
-    return times.format_short_datetime(at, zone, status.now) if at else "-"
-
-
-def _time_until_next(status: ScheduleStatus) -> str:
-    at = status.next_effective_run_at
-    return format_relative(at, status.now) if at else ""
 
 
 def _print_summary(

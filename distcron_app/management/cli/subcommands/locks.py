@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
+from distcron_app.lifecycle.nodes import STATE_LABELS
 from distcron_app.locks.base import named_lock_name
 from distcron_app.locks.levels import level_problem
 from distcron_app.management.cli.arguments import (
@@ -290,7 +291,7 @@ def _holder_text(lock: HeldLock) -> str:
 def _node_text(lock: HeldLock) -> str:
     if lock.node is None:
         return "-"
-    return f"{lock.node.name}, {states.node_label(lock.node_state)}"
+    return f"{lock.node.name}, {STATE_LABELS[lock.node_state]}"
 
 
 def _age_text(age_ms: int | None) -> str:
@@ -306,12 +307,9 @@ def _ttl_text(lock: HeldLock) -> str:
     remaining, granted = lock.info.ttl_ms / 1000, lock.info.granted_ms
     if granted is None or granted < lock.info.ttl_ms:
         return format_duration(remaining)
-    params = {"left": _seconds_text(remaining), "granted": f"{granted / 1000:g}"}
+    left = formats.number_format(remaining, 1) if remaining < 100 else math.floor(remaining)
+    params = {"left": left, "granted": f"{granted / 1000:g}"}
     return _("%(left)s/%(granted)s s") % params
-
-
-def _seconds_text(seconds: float) -> str:
-    return str(formats.number_format(seconds, 1)) if seconds < 100 else str(math.floor(seconds))
 
 
 _ACTIONS = {None: _list, "ttl": _show_one, "release": _release}

@@ -85,10 +85,10 @@ WHERE table_schema = DATABASE() AND table_name = 'distcron_run'
 }
 
 
-def check_database(*, clock: Clock | None = None) -> tuple[DatabaseInfo | None, list[Finding]]:
+def check_database() -> tuple[DatabaseInfo | None, list[Finding]]:
     """Return the database's details (None if they could not be read) and the findings."""
     try:
-        info = _read_info(clock or Clock())
+        info = _read_info(Clock())
         pending = _pending_migrations()
         if not pending and _was_migrated_without_router():
             return None, [_wrong_tables()]

@@ -49,14 +49,13 @@ def check_redis(
     database_offset: float | None = None,
     latency_seconds: float | None = None,
     progress: Progress | None = None,
-    clock: Clock | None = None,
 ) -> Iterator[Finding]:
     """Yield the findings for each Redis in use. Blocks for 200 round trips to each.
 
     ``database_offset`` is how many seconds the database clock is ahead of this host's, or None if
     unknown. ``latency_seconds`` requests a longer latency sample.
     """
-    prober = _Prober(config.namespace, database_offset, latency_seconds, progress, clock or Clock())
+    prober = _Prober(config.namespace, database_offset, latency_seconds, progress, Clock())
     if any("redis" in parts for parts in config.levels.values()):
         yield from prober.check(config.redis_source, is_needed=True)
         yield from _shared_database(config.redis_source)

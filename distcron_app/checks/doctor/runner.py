@@ -56,14 +56,10 @@ def diagnose(
         return run_system_checks() + security
     config = get_config()
     clock = Clock()
-    info, database = check_database(clock=clock)
+    info, database = check_database()
     offset = _database_offset(clock) if info is not None else None
     redis = check_redis(
-        config,
-        database_offset=offset,
-        latency_seconds=latency_seconds,
-        progress=progress,
-        clock=clock,
+        config, database_offset=offset, latency_seconds=latency_seconds, progress=progress
     )
     tables = [] if info is None or offset is None else _check_tables(config, info, offset)
     return [

@@ -112,7 +112,8 @@ def unwrap(words: Sequence[str]) -> Wrapped | None:
         return None
     remaining = iter(words[1:])
     for word in remaining:
-        if syntax.takes_script and (word == "--command" or _is_flag(word, "c")):
+        is_c_flag = word.startswith("-") and word[1:].isalpha() and "c" in word
+        if syntax.takes_script and (word == "--command" or is_c_flag):
             wrapped.script = next(remaining, "")
             return wrapped if wrapped.script else None
         if word.startswith("-"):
@@ -146,10 +147,6 @@ def _read_options(
             yield f"-{letter}", word[end:] or next(remaining, "")
             return
         yield f"-{letter}", ""
-
-
-def _is_flag(word: str, letter: str) -> bool:
-    return word.startswith("-") and word[1:].isalpha() and letter in word
 
 
 def locks_of(wrappers: Iterable[Wrapped]) -> list[Wrapped]:

@@ -138,12 +138,9 @@ class ExistsBatch:
         before = self._asked_before or self._asked
         self._regular = [query for query in self._asked if query in before]
         self._asked_before, self._asked, self._answers = self._asked, {}, {}
-        token = _current_batch.set(self)
-        try:
-            with wrapped([connections[db_alias()]], self._notice_write, inner=True):
-                yield
-        finally:
-            _current_batch.reset(token)
+        own = connections[db_alias()]
+        with _current_batch.set(self), wrapped([own], self._notice_write, inner=True):
+            yield
 
     def read_clock(self) -> datetime:
         """Run the batched ``exists()`` queries now, and return the database's time.

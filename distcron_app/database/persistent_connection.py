@@ -29,8 +29,7 @@ class KeptConnection:
     @contextlib.contextmanager
     def borrowed(self) -> Iterator[None]:
         """Wait for the connection, and make it this thread's connection for the block."""
-        with contextlib.ExitStack() as stack:
-            stack.callback(_turn.reset, _turn.set((self, stack.enter_context(self._take()))))
+        with self._take() as stack, _turn.set((self, stack)):
             try:
                 yield
             except Error as error:
@@ -96,9 +95,8 @@ def connection_released() -> Iterator[None]:
         return
     kept, stack = turn
     stack.close()
-    token = _turn.set(None)
     try:
-        yield
+        with _turn.set(None):
+            yield
     finally:
-        _turn.reset(token)
         stack.enter_context(kept._take())

@@ -5,14 +5,13 @@ if they call a server. In the loop they run in a thread, one check at a time for
 that comes too late is kept for the next caller.
 """
 
-import contextlib
 import contextvars
 import dataclasses
 import logging
 import math
 import threading
 from collections import deque
-from collections.abc import Iterator
+from contextlib import AbstractContextManager
 
 from django.db import connections
 
@@ -128,17 +127,12 @@ class _Validator:
 _validators: dict[str, _Validator] = {}
 
 
-@contextlib.contextmanager
-def validating_in_background(*, exits_when_idle: bool = False) -> Iterator[None]:
+def validating_in_background(*, exits_when_idle: bool = False) -> AbstractContextManager[object]:
     """Make this module's functions use another thread during the block.
 
     A node that ``exits_when_idle`` would lose a late verdict, so it calls validators itself.
     """
-    token = _in_background.set(not exits_when_idle)
-    try:
-        yield
-    finally:
-        _in_background.reset(token)
+    return _in_background.set(not exits_when_idle)
 
 
 def is_undecided(job: Job, arguments: object, *, is_urgent: bool = False) -> bool:

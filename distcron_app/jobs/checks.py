@@ -1,7 +1,6 @@
 """The system check of argument types, and the severity of messages about schedules in code."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any
 
@@ -41,14 +40,9 @@ def definition_problem(text: str, **kwargs: Any) -> CheckMessage:
     return message_class(text, **kwargs)
 
 
-@contextmanager
-def definitions_tolerated() -> Iterator[None]:
+def definitions_tolerated() -> AbstractContextManager[object]:
     """Make the system checks in the block report invalid schedule definitions as warnings.
 
     A node can then start despite them, and run the valid schedules.
     """
-    token = _tolerated.set(True)
-    try:
-        yield
-    finally:
-        _tolerated.reset(token)
+    return _tolerated.set(True)

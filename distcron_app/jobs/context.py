@@ -402,8 +402,7 @@ def is_in_event_loop() -> bool:
     return True
 
 
-# These two context managers are classes because every run enters them, and @contextmanager is
-# several times slower.
+# This is a class because every run enters it, and @contextmanager is several times slower.
 class _InJob(contextlib.AbstractContextManager[None]):
     __slots__ = ("_shared",)
 
@@ -417,20 +416,9 @@ class _InJob(contextlib.AbstractContextManager[None]):
         self._shared.is_in_job = False
 
 
-class use_context(contextlib.AbstractContextManager[JobContext]):
+def use_context(context: JobContext) -> contextlib.AbstractContextManager[object]:
     """Make ``context`` the current one for the block."""
-
-    __slots__ = ("_context", "_token")
-
-    def __init__(self, context: JobContext) -> None:
-        self._context = context
-
-    def __enter__(self) -> JobContext:
-        self._token = _current.set(self._context)
-        return self._context
-
-    def __exit__(self, *_: object) -> None:
-        _current.reset(self._token)
+    return _current.set(context)
 
 
 def use_query(query: Callable[[JobContext], datetime | None]) -> None:

@@ -12,9 +12,9 @@ secrets, and the ``shown_`` properties of a run, then apply the rule. Without a 
 ``schedulerctl`` and in alerts, nothing is concealed.
 """
 
-import contextlib
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -65,14 +65,9 @@ def equal_calls_key(digest: str | None) -> str:
     return f"unique:{digest}"
 
 
-@contextlib.contextmanager
-def shown_to(request: Any) -> Iterator[None]:
+def shown_to(request: Any) -> AbstractContextManager[object]:
     """Apply the permissions of the request's user during the block."""
-    token = reader.set(request)
-    try:
-        yield
-    finally:
-        reader.reset(token)
+    return reader.set(request)
 
 
 def conceals_calls() -> bool:

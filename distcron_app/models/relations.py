@@ -7,9 +7,9 @@ model.
 """
 
 import collections
-import contextlib
 import dataclasses
 from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any, Literal
 
@@ -126,8 +126,7 @@ def referenced_ids(model: Model) -> Iterator[models.QuerySet[Any]]:
             yield rows.values(f"{key.name}__pk")
 
 
-@contextlib.contextmanager
-def called_by_project() -> Iterator[None]:
+def called_by_project() -> AbstractContextManager[object]:
     """Note whether the project's code called distcron inside its own transaction.
 
     Enter this block before distcron opens a transaction. A deferred constraint is checked when the
@@ -136,25 +135,16 @@ def called_by_project() -> Iterator[None]:
     """
     connection = connections[db_alias()]
     is_deferred = connection.in_atomic_block and connection.features.can_defer_constraint_checks
-    token = _is_check_deferred.set(is_deferred)
-    try:
-        yield
-    finally:
-        _is_check_deferred.reset(token)
+    return _is_check_deferred.set(is_deferred)
 
 
-@contextlib.contextmanager
-def ignoring_receivers() -> Iterator[None]:
+def ignoring_receivers() -> AbstractContextManager[object]:
     """In this block, treat a row that a ``DO_NOTHING`` key refers to as protected.
 
     Normally such a key is ignored if the model has a ``pre_delete`` or ``post_delete`` receiver,
     because that receiver might remove the reference.
     """
-    token = _ignores_receivers.set(True)
-    try:
-        yield
-    finally:
-        _ignores_receivers.reset(token)
+    return _ignores_receivers.set(True)
 
 
 def _may_be_cleaned_up(model: Model) -> bool:

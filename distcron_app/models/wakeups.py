@@ -98,11 +98,8 @@ def _after_commit(callback: Callable[[], None], using: str | None) -> None:
 def reported_by_caller() -> Iterator[Changes]:
     """Suppress the warning about sleeping nodes, for a command that prints its own."""
     changes = Changes()
-    token = _changes.set(changes)
-    try:
+    with _changes.set(changes):
         yield changes
-    finally:
-        _changes.reset(token)
 
 
 def read_delay() -> datetime | None:

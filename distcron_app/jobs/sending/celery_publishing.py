@@ -113,17 +113,12 @@ class Publication:
     task_id: str = ""
     expires_at_timeout: bool = False
 
-    @contextlib.contextmanager
-    def observed(self) -> Iterator[None]:
+    def observed(self) -> contextlib.AbstractContextManager[object]:
         """Pass each message that this thread publishes inside the block to ``add()``."""
         from celery.signals import before_task_publish
 
         before_task_publish.connect(_before_publish)
-        token = _current.set(self)
-        try:
-            yield
-        finally:
-            _current.reset(token)
+        return _current.set(self)
 
     def add(self, fields: dict[str, Any], properties: dict[str, Any]) -> None:
         self.ids.append(fields["id"])

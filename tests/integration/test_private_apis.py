@@ -373,7 +373,7 @@ def celery_fixups(monkeypatch):
     app = celery.Celery("shop", broker="memory://")
     [fixup] = app._fixups
     disconnect = celery.signals.import_modules.disconnect
-    assert any(disconnect(fixup.on_import_modules, sender) for sender in (app, None))
+    assert disconnect(fixup.on_import_modules, app)
 
 
 @listed(CONTRACTS, "crontab._orig_minute")

@@ -154,15 +154,12 @@ def _import_tasks(app: Any) -> None:
     # django.setup() again, which replaces the log handlers of a running process.
     fixups = app._fixups if has_private(app, "_fixups") else ()
     receivers = [getattr(fixup, "on_import_modules", None) for fixup in fixups]
-    # Try both senders: Celery 5.7 connects the receivers for their own app, and earlier versions
-    # for any sender.
-    connected = [(each, sender) for each in receivers if each for sender in (app, None)]
-    suspended = [pair for pair in connected if import_modules.disconnect(*pair)]
+    suspended = [each for each in receivers if each and import_modules.disconnect(each, app)]
     try:
         app.loader.import_default_modules()
     finally:
-        for receiver, sender in suspended:
-            import_modules.connect(receiver, sender=sender)
+        for receiver in suspended:
+            import_modules.connect(receiver, sender=app)
     app.finalize()
 
 

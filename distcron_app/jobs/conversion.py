@@ -45,11 +45,11 @@ from django.utils.dateparse import parse_duration
 from django.utils.duration import duration_iso_string
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
 from distcron_app.jobs.secrets.secret_patterns import is_secret_name
 
-_SHORT = reprlib.Repr()
-_SHORT.maxstring = _SHORT.maxother = _SHORT.maxlong = 60
+_SHORT = reprlib.Repr(maxstring=60, maxother=60, maxlong=60)
 
 # The kinds whose values are entered as plain text rather than as JSON.
 TEXT_KINDS = ("str", "Path", "Decimal", "date", "datetime", "UUID", "time", "timedelta")
@@ -177,78 +177,41 @@ def short_repr(value: object) -> str:
     return _SHORT.repr(value)
 
 
-def _to_str(value: object, _type: ValueType) -> str:
-    if isinstance(value, str):
-        return value
-    raise ValueError(_("must be text, got %s.") % short_repr(value))
+def _scalar(
+    types: Any, message: Any, parse: Callable[[Any], object] = lambda value: value
+) -> Callable[[Any, ValueType], Any]:
+    """Return a converter that accepts a JSON value of these ``types`` if ``parse`` does."""
+
+    def convert(value: object, _type: ValueType) -> object:
+        # True is an int in Python, but not a number in JSON.
+        if isinstance(value, types) and isinstance(value, bool) == (types is bool):
+            with contextlib.suppress(ValueError, ArithmeticError):
+                return parse(value)
+        raise ValueError(message % short_repr(value))
+
+    return convert
 
 
-def _to_bool(value: object, _type: ValueType) -> bool:
-    if isinstance(value, bool):
-        return value
-    raise ValueError(_("must be true or false, got %s.") % short_repr(value))
+def _finite_decimal(value: float | str) -> decimal.Decimal:
+    if not (number := decimal.Decimal(str(value))).is_finite():
+        raise ValueError(value)
+    return number
 
 
-def _to_int(value: object, _type: ValueType) -> int:
-    if isinstance(value, int) and not isinstance(value, bool):
-        return value
-    raise ValueError(_("must be a whole number such as 5, got %s.") % short_repr(value))
+def _aware_datetime(text: str) -> datetime.datetime:
+    if (parsed := datetime.datetime.fromisoformat(text)).utcoffset() is None:
+        raise ValueError(text)
+    return parsed
 
 
-def _to_float(value: object, _type: ValueType) -> float:
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        with contextlib.suppress(OverflowError):
-            return float(value)
-    raise ValueError(_("must be a number such as 2.5, got %s.") % short_repr(value))
-
-
-def _to_decimal(value: object, _type: ValueType) -> decimal.Decimal:
-    if isinstance(value, int | float | str) and not isinstance(value, bool):
-        with contextlib.suppress(decimal.InvalidOperation):
-            if (number := decimal.Decimal(str(value))).is_finite():
-                return number
-    raise ValueError(_('must be a decimal number such as "12.50", got %s.') % short_repr(value))
-
-
-def _to_date(value: object, _type: ValueType) -> datetime.date:
-    with contextlib.suppress(ValueError):
-        return datetime.date.fromisoformat(_to_str(value, _type))
-    raise ValueError(_('must be a date such as "2026-01-31", got %s.') % short_repr(value))
-
-
-def _to_datetime(value: object, _type: ValueType) -> datetime.datetime:
-    with contextlib.suppress(ValueError):
-        parsed = datetime.datetime.fromisoformat(_to_str(value, _type))
-        if parsed.utcoffset() is not None:
-            return parsed
-    raise ValueError(
-        _('must be a date and time with an offset such as "2026-01-31T08:00:00+07:00", got %s.')
-        % short_repr(value)
-    )
-
-
-def _to_uuid(value: object, type_: ValueType) -> uuid.UUID:
-    with contextlib.suppress(ValueError):
-        return uuid.UUID(_to_str(value, type_))
-    raise ValueError(_("must be a UUID, got %s.") % short_repr(value))
-
-
-def _to_time(value: object, type_: ValueType) -> datetime.time:
-    with contextlib.suppress(ValueError):
-        return datetime.time.fromisoformat(_to_str(value, type_))
-    raise ValueError(_('must be a time such as "08:30", got %s.') % short_repr(value))
-
-
-def _to_timedelta(value: object, type_: ValueType) -> datetime.timedelta:
-    with contextlib.suppress(ValueError, OverflowError):
-        if not isinstance(value, str):
-            return datetime.timedelta(seconds=_to_float(value, type_))
-        # Reject text that Django would misread: it takes "01:30" as 90 seconds, and "P" as zero.
-        is_clear = value.count(":") != 1 and any(map(str.isdigit, value))
-        if is_clear and (duration := parse_duration(value)) is not None:
-            return duration
-    message = _('must be a duration such as "PT1H30M" or a number of seconds, got %s.')
-    raise ValueError(message % short_repr(value))
+def _duration(value: float | str) -> datetime.timedelta:
+    if not isinstance(value, str):
+        return datetime.timedelta(seconds=float(value))
+    # Reject text that Django would misread: it takes "01:30" as 90 seconds, and "P" as zero.
+    is_clear = value.count(":") != 1 and any(map(str.isdigit, value))
+    if not is_clear or (duration := parse_duration(value)) is None:
+        raise ValueError(value)
+    return duration
 
 
 def _to_choice(value: object, type_: ValueType) -> object:
@@ -311,17 +274,37 @@ def _to_record(value: object, type_: ValueType) -> object:
 
 
 _CONVERTERS: dict[str, Callable[[Any, ValueType], Any]] = {
-    "str": _to_str,
-    "int": _to_int,
-    "float": _to_float,
-    "bool": _to_bool,
-    "Decimal": _to_decimal,
-    "date": _to_date,
-    "datetime": _to_datetime,
-    "UUID": _to_uuid,
-    "time": _to_time,
-    "timedelta": _to_timedelta,
-    "Path": lambda value, type_: pathlib.Path(_to_str(value, type_)),
+    "str": _scalar(str, gettext_lazy("must be text, got %s.")),
+    "int": _scalar(int, gettext_lazy("must be a whole number such as 5, got %s.")),
+    "float": _scalar(int | float, gettext_lazy("must be a number such as 2.5, got %s."), float),
+    "bool": _scalar(bool, gettext_lazy("must be true or false, got %s.")),
+    "Decimal": _scalar(
+        int | float | str,
+        gettext_lazy('must be a decimal number such as "12.50", got %s.'),
+        _finite_decimal,
+    ),
+    "date": _scalar(
+        str,
+        gettext_lazy('must be a date such as "2026-01-31", got %s.'),
+        datetime.date.fromisoformat,
+    ),
+    "datetime": _scalar(
+        str,
+        gettext_lazy(
+            'must be a date and time with an offset such as "2026-01-31T08:00:00+07:00", got %s.'
+        ),
+        _aware_datetime,
+    ),
+    "UUID": _scalar(str, gettext_lazy("must be a UUID, got %s."), uuid.UUID),
+    "time": _scalar(
+        str, gettext_lazy('must be a time such as "08:30", got %s.'), datetime.time.fromisoformat
+    ),
+    "timedelta": _scalar(
+        int | float | str,
+        gettext_lazy('must be a duration such as "PT1H30M" or a number of seconds, got %s.'),
+        _duration,
+    ),
+    "Path": _scalar(str, gettext_lazy("must be text, got %s."), pathlib.Path),
     "choice": _to_choice,
     "list": _to_list,
     "object": _to_object,

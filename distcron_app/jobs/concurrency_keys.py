@@ -105,18 +105,14 @@ def key_problem(template: str, job: registry.Job, arguments: Mapping[str, Any]) 
 @functools.lru_cache(maxsize=1024)
 def _parts(template: str) -> _Parts:
     """Parse a template. Raise ValueError unless every placeholder is a plain name."""
-    parts: list[tuple[str, str | None]] = []
-    for literal, name, spec, conversion in string.Formatter().parse(template):
-        if spec or conversion or (name is not None and not name.isidentifier()):
-            raise ValueError(template)
-        parts.append((literal, name))
+    parts = tuple(field[:2] for field in string.Formatter().parse(template))
+    # A format or conversion, even the empty one of "{customer:}", is missing from the rebuilt text.
     rebuilt = "".join(
         _escaped(literal) + ("" if name is None else f"{{{name}}}") for literal, name in parts
     )
-    if rebuilt != template:
-        # Catches "{customer:}", which parses with an empty format spec.
+    if rebuilt != template or not all(name is None or name.isidentifier() for _text, name in parts):
         raise ValueError(template)
-    return tuple(parts)
+    return parts
 
 
 def _escaped(literal: str) -> str:

@@ -76,13 +76,9 @@ def chain_event(run: Run) -> str | None:
     return _EVENTS.get(Run.State(run.state))
 
 
-def has_followers(schedule: str, *events: str) -> Exists:
-    """Return an EXISTS that tests whether a schedule triggers another on these events.
-
-    ``schedule`` names the outer query's field with its id. Without ``events``, any link counts.
-    """
-    links = ChainLink.objects.filter(schedule=OuterRef(schedule))
-    return Exists((links.filter(event__in=events) if events else links).order_by())
+def has_followers() -> Exists:
+    """Return an EXISTS that tests whether the outer run's schedule has any chain link."""
+    return Exists(ChainLink.objects.filter(schedule=OuterRef("schedule")).order_by())
 
 
 def followed_schedules(schedule_ids: Collection[int], *events: str) -> set[int]:
@@ -157,7 +153,7 @@ def _queue_next_level(run_ids: Collection[int], results: Mapping[int, str | None
     A skipped run may trigger followers of its own.
     """
     ended = list(
-        Run.objects.filter(has_followers("schedule"), pk_in(run_ids))
+        Run.objects.filter(has_followers(), pk_in(run_ids))
         .select_related("schedule", "chain_start")
         .only(*_PARENT_FIELDS)
         .order_by("pk")

@@ -205,7 +205,9 @@ class FileLockBackend(LockBackend):
 
         ``group`` is the group id of a shared directory, or None for a private one.
         """
-        return _open_private(path) if group is None else _open_shared(path, group)
+        if group is None:
+            return files.open_file(path, os.O_RDWR | os.O_CREAT)
+        return _open_shared(path, group)
 
     def _path(self, name: str) -> str:
         return os.path.join(self._directory, _file_name(name, self._prefix))
@@ -345,10 +347,6 @@ def _open_locked(path: str, open_file: Callable[[], int | None]) -> int | None:
             raise
         os.close(fd)
     return None
-
-
-def _open_private(path: str) -> int:
-    return files.open_file(path, os.O_RDWR | os.O_CREAT)
 
 
 def _open_shared(path: str, group: int) -> int | None:

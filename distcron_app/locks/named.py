@@ -26,7 +26,6 @@ import random
 import sys
 import threading
 from collections.abc import Callable, Collection
-from types import TracebackType
 from typing import Any, Literal
 
 from django.utils.translation import gettext as _
@@ -209,14 +208,26 @@ class NamedLock:
             )
         return self._acquire()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_exception: object) -> None:
         """Release the lock. Errors are logged, and do not affect the outcome of the block."""
-        self._exit()
+        held = self._held
+        if held is not None and may_have_left_statement():
+            # The work that the lock protects may be going on, as after a kill.
+            held._hold_until = max(held._hold_until, _clock.monotonic() + held._ttl_ms / 1000)
+        if held is not None and held._hold_left_ms() and not held.lost and _needs_session(held):
+            # A session lock ends with its session, so keep holding it until a timer ends the
+            # minimum hold. If the caller asked for that hold, the timer is not a daemon, which
+            # keeps the process and its session alive.
+            successor = dataclasses.replace(self)
+            _renewer.transfer(self, successor)
+            timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
+            # A fresh node waits for a job's process to exit, so at the default level, the hold
+            # would keep the run active and could make it time out.
+            is_job = self.level == STANDARD and bool(_current_attempt())
+            timer.name, timer.daemon = "distcron-lock-hold", is_job or not self.hold_at_least
+            timer.start()
+        else:
+            self._release_now()
 
     def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Wrap ``function`` so that each call acquires the lock.
@@ -241,7 +252,7 @@ class NamedLock:
             try:
                 return function(*args, **kwargs)
             finally:
-                guard._exit()
+                guard.__exit__()
 
         return locked
 
@@ -329,26 +340,6 @@ class NamedLock:
         if info is None:
             return LockNotAcquired(self.name)
         return LockNotAcquired(self.name, info.note, info.ttl_ms, age_ms=info.age_ms)
-
-    def _exit(self) -> None:
-        held = self._held
-        if held is not None and may_have_left_statement():
-            # The work that the lock protects may be going on, as after a kill.
-            held._hold_until = max(held._hold_until, _clock.monotonic() + held._ttl_ms / 1000)
-        if held is not None and held._hold_left_ms() and not held.lost and _needs_session(held):
-            # A session lock ends with its session, so keep holding it until a timer ends the
-            # minimum hold. If the caller asked for that hold, the timer is not a daemon, which
-            # keeps the process and its session alive.
-            successor = dataclasses.replace(self)
-            _renewer.transfer(self, successor)
-            timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
-            # A fresh node waits for a job's process to exit, so at the default level, the hold
-            # would keep the run active and could make it time out.
-            is_job = self.level == STANDARD and bool(_current_attempt())
-            timer.name, timer.daemon = "distcron-lock-hold", is_job or not self.hold_at_least
-            timer.start()
-        else:
-            self._release_now()
 
     def _release_now(self) -> None:
         # With ``hold_at_least``, wait for any renewal in flight. A renewal resets the lock's expiry

@@ -15,8 +15,6 @@ from distcron_app.models.fields import LOOSE_KEY, HistoryKey
 from distcron_app.models.runs import Run
 from distcron_app.models.schedules import Schedule
 
-# Identifies a schedule: its id or its key.
-
 
 class ChainGraph(PrimaryModel):
     """A row that is locked while links change, so that concurrent edits cannot form a cycle.

@@ -24,6 +24,7 @@ from distcron_app.models.runs import Run
 from distcron_app.models.schedule_queryset import FOREIGN_IDS
 from distcron_app.models.schedules import Schedule
 from distcron_app.models.timetables import clear_calendar_caches
+from distcron_app.models.wakeups import wake_host_on_commit
 
 
 def before_raw_save(instance: models.Model, using: str) -> None:
@@ -76,7 +77,7 @@ class _Load:
             self.kinds.add(Schedule)
         for model in self.kinds - {CalendarEntry, Origin}:
             _skip_ids(model, self._highest_id(model), self.using)
-        Schedule.objects.using(self.using).wake_host_on_commit()
+        wake_host_on_commit(self.using)
 
     def place_schedule(self, loaded: Schedule) -> None:
         rows = self._rows(Schedule)

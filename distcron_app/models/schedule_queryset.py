@@ -70,7 +70,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
             values.setdefault("version", F("version") + 1)
         if "next_run_at" in fields or not fields & (_PLANNING | _DEFINED):
             count = self._write(**values)
-            self.wake_host_on_commit()
+            wake_host_on_commit(self.db)
             return count
         with atomic(using=self.db):
             now = database_now(self.db)
@@ -132,7 +132,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
             # those.
             if not (self.query.is_sliced or self.query.combinator):
                 DeletedSchedule.objects.using(self.db).record(self)
-            self.wake_host_on_commit()
+            wake_host_on_commit(self.db)
             return super().delete()
 
     # As in Django, keep templates from calling delete(), and keep the method off managers.
@@ -147,10 +147,6 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
             count = active._write(next_run_at=None, planned_from=now)
             self._settle(before, {"calendar"}, now)
         return count
-
-    def wake_host_on_commit(self) -> None:
-        """Wake this host's sleeping nodes after the commit. Awake nodes find changes by polling."""
-        wake_host_on_commit(self.db)
 
     def _write(self, **values: Any) -> int:
         """Update rows with a plain UPDATE, which changes no version and resets no next run."""

@@ -41,7 +41,7 @@ from distcron_app.models.schedule_fields import (
 )
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
 from distcron_app.models.timetables import UsedCalendar, skipped_days, timetable_of
-from distcron_app.models.wakeups import wake_nodes_on_commit
+from distcron_app.models.wakeups import wake_host_on_commit, wake_nodes_on_commit
 from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 lazy from distcron_app.models import predictions
@@ -369,7 +369,7 @@ class Schedule(Policies):
             DeletedSchedule.objects.using(using).record(
                 Schedule.objects.using(using).filter(pk=self.pk)
             )
-            Schedule.objects.using(using).wake_host_on_commit()
+            wake_host_on_commit(using)
             return super().delete(using, keep_parents)
 
     def get_absolute_url(self) -> str:

@@ -305,8 +305,7 @@ def _call_per_key(
     session: LockSession, call: str, keys: Collection[str]
 ) -> Iterator[tuple[str, int | None]]:
     """Yield each key with the SQL function's result, using one statement per 1,000 keys."""
-    remaining = iter(keys)
-    while names := list(itertools.islice(remaining, _CHUNK_SIZE)):
+    for names in itertools.batched(keys, _CHUNK_SIZE, strict=False):
         calls = ", ".join([call] * len(names))
         ((session_id, *results),) = session.query(f"SELECT CONNECTION_ID(), {calls}", names)
         session.require_same(session_id)

@@ -15,7 +15,7 @@ from django.db.models.functions import Coalesce, Concat
 from django.db.models.lookups import IsNull
 
 from distcron_app.conf import Environment, current_environment
-from distcron_app.database.bulk import update_rows
+from distcron_app.database.bulk import batches, update_rows
 from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
 from distcron_app.jobs.task_calls import JOB_PREFIX
@@ -44,7 +44,6 @@ FOREIGN_IDS = 2**52
 # The rows that hold the options and pauses of tasks.
 IS_OF_TASK = Q(job__startswith=JOB_PREFIX)
 _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "state_reason")
-_BATCH_SIZE = 500
 # The ORM accepts both "calendar" and "calendar_id", so these sets include both.
 _PLANNING = PLANNING_FIELDS | {"calendar"}
 _DEFINED = {*DEFINED_FIELDS, "calendar_id"}
@@ -156,13 +155,13 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         return models.QuerySet(self.model, using=self.db)
 
     def _batches(self, field: str, values: Sequence[Any]) -> Iterator[models.QuerySet[Schedule]]:
-        for start in range(0, len(values), _BATCH_SIZE):
-            yield self._plain().filter(**{f"{field}__in": values[start : start + _BATCH_SIZE]})
+        for batch in batches(values):
+            yield self._plain().filter(**{f"{field}__in": batch})
 
     def _lock(self, ids: Iterable[int]) -> dict[int, Schedule]:
         # Lock in primary key order, as the claim does, to avoid deadlocks.
-        batches = self._batches("pk", sorted(ids))
-        return {row.pk: row for rows in batches for row in rows.select_for_update().order_by("pk")}
+        parts = self._batches("pk", sorted(ids))
+        return {row.pk: row for rows in parts for row in rows.select_for_update().order_by("pk")}
 
     def _lock_unsettled(self, fields: set[str], now: datetime) -> dict[int, Schedule]:
         """Lock and return the rows whose due times or state a write of ``fields`` may affect.

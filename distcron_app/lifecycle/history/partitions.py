@@ -25,7 +25,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.database.connection import atomic, connection
-from distcron_app.database.error_kinds import sqlstate
+from distcron_app.database.error_kinds import is_deadlock, is_lock_timeout
 from distcron_app.database.instants import database_now
 from distcron_app.errors import PartitionsRefused
 from distcron_app.models import Attempt, RunOutput
@@ -39,7 +39,6 @@ _VALIDATION_TIME = timedelta(days=1)
 # The timeout must exceed one second, after which PostgreSQL cancels a blocking autovacuum.
 _LOCK_TIMEOUT = "2s"
 _RETRY_DELAY_SECONDS = 1.0
-_LOCK_FAILURES = ("55P03", "40P01")  # lock_not_available, deadlock_detected
 _INTERACTIVE_TRIES = 30
 # The key of the advisory lock in lock_partitioning(). The numbers are arbitrary.
 _ADVISORY_LOCK_KEY = (0x6463, 0x7072)
@@ -413,7 +412,7 @@ def with_table_lock(work: Callable[[Any], None], *, tries: int = 1) -> None:
                 work(cursor)
             return
         except OperationalError as error:
-            if sqlstate(error) not in _LOCK_FAILURES:
+            if not (is_lock_timeout(error) or is_deadlock(error)):
                 raise
             tries -= 1
             if not tries:

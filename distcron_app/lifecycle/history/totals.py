@@ -11,6 +11,7 @@ therefore take failures from the run table; see ``queries.history.statistics``.
 """
 
 import dataclasses
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from itertools import accumulate
@@ -175,8 +176,8 @@ class NodeTotals:
         self._write_at = clock.monotonic() + WRITE_SECONDS
         self._node_id = UUID(int=0)
         # Counts per minute since the last write.
-        self._pending: dict[int, list[int]] = {}
-        self._claimed: dict[int, int] = {}
+        self._pending = defaultdict[int, list[int]](lambda: [0] * len(_COLUMNS))
+        self._claimed = defaultdict[int, int](int)
         self._rows: dict[tuple[UUID, Period, int], list[int]] = {}
         self._unwritten: set[tuple[UUID, Period, int]] = set()
         self._first_open = 0
@@ -199,8 +200,7 @@ class NodeTotals:
 
     def claimed(self, count: int, at: datetime) -> None:
         """Record that the node claimed ``count`` runs, for ``claimed_last_hour()``."""
-        minute = _minute_of(at)
-        self._claimed[minute] = self._claimed.get(minute, 0) + count
+        self._claimed[_minute_of(at)] += count
 
     def claimed_last_hour(self, now: datetime) -> int:
         """Return how many runs were claimed in the last hour, to the minute."""
@@ -242,16 +242,12 @@ class NodeTotals:
         self._write_at = self._clock.monotonic() + WRITE_SECONDS
 
     def _counts_at(self, at: datetime) -> list[int]:
-        minute = max(_minute_of(at), self._first_open)
-        counts = self._pending.get(minute)
-        if counts is None:
-            counts = self._pending[minute] = [0] * len(_COLUMNS)
-        return counts
+        return self._pending[max(_minute_of(at), self._first_open)]
 
     def _roll_up(self) -> None:
         """Add the counts since the last write to the minute, hour and day rows in memory."""
-        pending, self._pending = self._pending, {}
-        for minute, counts in pending.items():
+        while self._pending:
+            minute, counts = self._pending.popitem()
             for period, length in _MINUTES.items():
                 key = (self._node_id, period, minute // length * length)
                 row = self._rows.get(key, [0] * len(_COLUMNS))

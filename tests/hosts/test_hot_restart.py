@@ -135,7 +135,8 @@ def test_retired_nodes_are_bounded_limited_and_drained_by_a_stop(releases, host)
     releases.restart()
     parent.popen.terminate()
     assert_exits(host, parent.popen, 3)
-    assert host.runs("third")[0]["error"].startswith("killed at the end of the drain period")
+    (run,) = host.runs("third")
+    assert (run["state"], run["reason"]) == ("failed", "shutdown")
 
 
 def test_a_release_that_loads_but_cannot_sweep_does_not_retire_the_node(releases, host):

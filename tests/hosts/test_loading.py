@@ -21,7 +21,7 @@ SETTINGS = """
 WORKERS = {
     "fresh": ("fresh", {"job": "shop.release"}),
     "own": ("spawn", {"job": "shop.release", "isolation": "own", "delivery": "at_least_once"}),
-    "dedicated": ("spawn", {"job": "shop.release", "run_timeout_seconds": 600}),
+    "dedicated": ("spawn", {"job": "shop.release"}),
     "loop": ("spawn", {"job": "shop.on_loop"}),
     "shared": ("spawn", {"job": "shop.release"}),
 }
@@ -35,9 +35,9 @@ def load(make_host):
         method, job = WORKERS[kind]
         host = make_host(database="postgresql", jobs=JOBS)
         host.add_settings(SETTINGS.format(method=method))
-        node = host.start_node(*arguments)
+        node = host.start_node(*arguments, *["--threads=2"] * (kind == "shared"))
         host.write("hold", "")
-        if kind == "shared":
+        if kind in ("dedicated", "shared"):  # The spare worker would take the run at once.
             (server,) = process_children(node.pid)
             os.kill(*process_children(server), signal.SIGKILL)
         host.create_schedules(nightly=job | {"cron": "0 0 1 1 *"} | fields)

@@ -9,6 +9,7 @@ from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle.repairs import unknown_jobs
+from distcron_app.locks.levels import Level
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
@@ -133,3 +134,12 @@ def test_only_a_call_with_a_limit_takes_a_lock(use_tasks, max_active, calls):
     assert len(first.dispatcher.claim_queued(first.row.pk, 8).runs) == 1
     assert second.dispatcher.claim_queued(second.row.pk, 8).runs == ()
     assert (first.leases.renew(), set(backend.calls)) == ({}, calls)
+
+
+def test_every_call_takes_a_lock_at_a_strict_level(monkeypatch):
+    monkeypatch.setattr(Level, "is_strict", True)
+    tasks.add.enqueue(1)
+    backend = CountingBackend()
+    backend.is_unavailable = True
+    member = Member(backend)
+    assert member.dispatcher.claim_queued(member.row.pk, 8).runs == ()

@@ -419,3 +419,17 @@ def test_a_signal_that_nothing_hears_is_not_sent(monkeypatch):
         monkeypatch.setattr(getattr(signals, name), "send_robust", lambda *_, **kw: sent.append(kw))
     assert finished(tasks.add.enqueue(1)).return_value == 2
     assert sent == []
+
+
+def test_a_receiver_that_replaces_djangos_is_called(monkeypatch):
+    monkeypatch.setattr(logging.getLogger("django"), "propagate", False)
+    statuses = []
+
+    def receive(task_result, **kwargs):
+        statuses.append(task_result.status)
+
+    for signal in (signals.task_started, signals.task_finished):
+        monkeypatch.setattr(signal, "receivers", [])
+        signal.connect(receive)
+    finished(tasks.add.enqueue(1))
+    assert statuses == ["RUNNING", "SUCCESSFUL"]

@@ -55,6 +55,12 @@ def muted() -> Iterator[None]:
         _is_muted.reset(token)
 
 
+def uses_postgresql(config: Config) -> bool:
+    """Return whether new tasks are announced through the database."""
+    is_possible = connections[db_alias()].vendor == "postgresql"
+    return is_possible and config.effective_lock_backend != "redis"
+
+
 def wake_nodes(message: bytes = ANY_CHANGE) -> None:
     """Ask all nodes to poll now. An unavailable server raises no error.
 
@@ -66,7 +72,7 @@ def wake_nodes(message: bytes = ANY_CHANGE) -> None:
     if _is_muted.get():
         return
     if config.effective_lock_backend != "redis":
-        if message == NEW_TASK:
+        if message == NEW_TASK and uses_postgresql(config):
             wakeup_postgres.notify()
         return
     if message == NEW_TASK and Clock().monotonic() < _failed_at + _TASK_BACKOFF_SECONDS:
@@ -101,7 +107,7 @@ class WakeupListener:
         connection: Any = connections[db_alias()]
         if config.effective_lock_backend == "redis":
             subscribe, errors = functools.partial(_redis_messages, config), _redis_errors()
-        elif self._on_task and connection.vendor == "postgresql":
+        elif self._on_task and uses_postgresql(config):
             subscribe = functools.partial(wakeup_postgres.messages, _WAIT_SECONDS, self._stopping)
             errors = connection.Database.Error, OSError
         else:

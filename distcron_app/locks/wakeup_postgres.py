@@ -29,7 +29,7 @@ def notify() -> None:
     global _notified_at
     connection: Any = connections[db_alias()]
     now, driver = Clock().monotonic(), connection.connection
-    is_due = connection.vendor == "postgresql" and now >= _notified_at + TASK_PAUSE_SECONDS
+    is_due = now >= _notified_at + TASK_PAUSE_SECONDS
     if is_due and driver is not None and connection.get_autocommit():
         _notified_at = now
         # Bypass Django, so that a project's test counts the same number of queries each time.

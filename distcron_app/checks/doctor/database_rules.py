@@ -86,17 +86,16 @@ def evaluate_database(info: DatabaseInfo) -> list[Finding]:
 
 
 def evaluate_connections(
-    info: DatabaseInfo, slots: Sequence[int], *, has_alerts: bool = False
+    info: DatabaseInfo, slots: Sequence[int], *, extra: int = 0
 ) -> list[Finding]:
     """Warn if the nodes could exceed the connection limit. ``slots`` has one entry per node.
 
-    Each busy slot needs a connection. With ``has_alerts``, each node keeps one more connection for
-    sending alerts.
+    Each busy slot needs a connection, and each node keeps ``extra`` ones besides its usual two.
     """
     limit = info.number("max_connections") - info.number("superuser_reserved_connections")
     if limit <= 0:
         return []
-    per_node = _CONNECTIONS_PER_NODE + has_alerts
+    per_node = _CONNECTIONS_PER_NODE + extra
     required = sum(slots) + per_node * len(slots)
     used = info.number("used_connections")
     params = {

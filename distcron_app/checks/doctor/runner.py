@@ -30,7 +30,8 @@ from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
 from distcron_app.conf.routes import admin_url
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.workloads import SCHEDULES, workload_of
+from distcron_app.jobs.workloads import SCHEDULES, TASKS, workload_of
+from distcron_app.locks.wakeup import uses_postgresql
 from distcron_app.models import Node
 from distcron_app.notifications.events import has_recipients
 from distcron_app.queries.cluster import node_warnings
@@ -116,9 +117,10 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     growth = take_growth_warnings(alive)
     slots = [node.busy_slots if node.retired_at else _all_slots(node) for node in alive]
     offsets = [(node.name, node.clock_offset_ms) for node in alive if not node.retired_at]
-    has_alerts = config.ping_url or has_recipients(config)
+    has_alerts = bool(config.ping_url or has_recipients(config))
+    is_listening = TASKS.is_used and uses_postgresql(config)
     return [
-        *evaluate_connections(info, slots, has_alerts=bool(has_alerts)),
+        *evaluate_connections(info, slots, extra=has_alerts + is_listening),
         *evaluate_clocks([(_("this host"), offset_ms), *offsets]),
         *check_nodes(config, members, vendor=info.vendor),
         *node_warnings.node_findings(members, node_warnings.OTHER_SETTINGS),

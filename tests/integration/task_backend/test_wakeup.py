@@ -11,6 +11,8 @@ from distcron_app.database.failover import retire_connections
 from distcron_app.locks import wakeup, wakeup_postgres
 from distcron_app.models import Run
 from tests import sample_tasks as tasks
+from tests.factories import make_node
+from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 from tests.services.postgres import pgbouncer
 
@@ -113,3 +115,9 @@ def test_a_node_without_tasks_does_not_listen(settings):
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     wakeup.WakeupListener(lambda: None).start()
     assert "distcron-wakeup" not in [each.name for each in threading.enumerate()]
+
+
+def test_doctor_counts_the_listeners_connection(settings):
+    settings.DISTCRON = {"LOCK_BACKEND": "memory", "NOTIFY": []}
+    make_node(slots=16, task_slots=4)
+    assert "nodes need up to 23" in ctl("doctor").out

@@ -445,7 +445,7 @@ def test_connections(used: str, slots: list[int], level: str, terms: list[str]) 
 
 
 def test_each_node_keeps_a_connection_for_alerts():
-    (finding,) = evaluate_connections(database("postgresql", POSTGRES), [16, 16], has_alerts=True)
+    (finding,) = evaluate_connections(database("postgresql", POSTGRES), [16, 16], extra=1)
     assert finding.text.endswith("up to 38")
 
 

@@ -48,6 +48,24 @@ JOBS = """
         return User.objects.count()
 """
 
+GEVENT_JOBS = """
+    import subprocess
+    import time
+
+    @job
+    def sleeps():
+        time.sleep(600)
+
+    @job
+    def computes():
+        while True:
+            pass
+
+    @job
+    def echoes():
+        subprocess.run(["echo", "hello"])
+"""
+
 # Logs errors of requests, which Django otherwise only emails.
 LOGGING = """
     LOGGING = {
@@ -274,7 +292,21 @@ def test_gevent_workers_and_monkey_patching(run_workflow):
         """
         },
     )
-    assert "Using worker: gevent" in site.host.processes[0].output
+    host = site.host
+    assert "Using worker: gevent" in host.processes[0].output
+
+    host.append("shop/jobs.py", GEVENT_JOBS)
+    limits = {"run_timeout_seconds": 1, "kill_grace_seconds": 2}
+    host.create_schedules(
+        sleeps={"job": "shop.sleeps", **limits},
+        computes={"job": "shop.computes", **limits},
+        echoes="shop.echoes",
+    )
+    node = host.start_node()
+    for key in ("sleeps", "computes"):
+        assert host.wait_for_runs(key)[0]["reason"] == "timeout"
+    assert host.wait_for_runs("echoes")[0]["output"] == "hello\n"
+    assert (node.stop(), node.events("worker_died")) == (0, [])
 
 
 def test_asgi_with_a_site_wide_cache_and_a_strict_csp(run_workflow):

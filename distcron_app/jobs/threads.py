@@ -18,9 +18,8 @@ _attempts: list[Context] = []
 # The threads that belong to no attempt.
 _bystanders = weakref.WeakSet[threading.Thread]()
 # The audit events for a new process.
-PROCESS_EVENTS = frozenset(
-    {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
-)
+PROCESS_EVENTS = {"os.fork", "os.forkpty", "os.posix_spawn", "os.system", "subprocess.Popen"}
+PROCESS_EVENTS.add("_posixsubprocess.fork_exec")  # multiprocessing calls this directly.
 # Called before a thread that belongs to no attempt starts a process, once an attempt has left one.
 before_stray_process: list[Callable[[], None]] = []
 

@@ -18,9 +18,11 @@ import time
 from types import FrameType
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from distcron_app.jobs.context import LEASE_LOST, JobContext
 from distcron_app.jobs.threads import before_stray_process
-from distcron_app.platforms import signals_named
+from distcron_app.platforms import native, signals_named
 from distcron_app.runtime.lazy import resolve
 from distcron_app.workers import worker_signals
 from distcron_app.workers.attempts import stop_signal
@@ -92,7 +94,9 @@ class DedicatedWorker(Worker):
 
     def _on_stray_process(self) -> None:
         """Keep the output of an earlier run's program, which shares the pipe, out of later runs."""
-        capture.share_descriptors()
+        capture.ignore_descriptors(
+            _("The output of programs is omitted, because a thread of an earlier run started one.")
+        )
         self._events.put(["retire"])
 
     def _has_threads(self) -> bool:
@@ -158,13 +162,15 @@ class DedicatedWorker(Worker):
         that is written in C returns only if its statement is cancelled.
         """
         while True:
+            native.wait_for_pipe(self._wake_read)  # Under gevent, a read would block the job too.
             has_sigterm = signal.SIGTERM in os.read(self._wake_read, 4096)
             run_id = self._current_run()
             if not has_sigterm or run_id is None or not self._is_meant_for(run_id):
                 continue
             self._stoppable_run = run_id
             while run_id in self._contexts and not self._was_terminated:
-                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
+                # The kernel prefers the main thread, whose ident is no thread's under gevent.
+                os.kill(os.getpid(), signal.SIGURG)
                 select.select([], [], [], _NOTICE_SECONDS)
                 # Cancel the job's SQL statements, unless it has installed its own SIGTERM handler
                 # and so decides for itself when to stop.

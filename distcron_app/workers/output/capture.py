@@ -231,11 +231,11 @@ def drain() -> None:
         _descriptors.drain()
 
 
-def share_descriptors() -> None:
-    """From now on, send what is written to descriptors 1 and 2 to the node's log, not to a run."""
-    if _descriptors is not None:
+def ignore_descriptors(note: str) -> None:
+    """From now on, give a run ``note`` instead of what is written to descriptors 1 and 2."""
+    if _descriptors is not None and _descriptors.replacement is None:
         _descriptors.drain()
-        _descriptors.is_shared = True
+        _descriptors.replacement = f"[{note}]\n"
 
 
 def discard_later_output() -> None:

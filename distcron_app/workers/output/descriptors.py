@@ -31,8 +31,8 @@ class DescriptorCapture:
 
     def __init__(self) -> None:
         self.target: Callable[[str], None] | None = None
-        # Whether a process that belongs to no run may write to the descriptors.
-        self.is_shared = False
+        # If set, a run gets this text once instead of the output, which may not be its own.
+        self.replacement: str | None = None
         # Reentrant, because a job's signal handler may print.
         self._lock = threading.RLock()
         self._decoder = native.output_decoder()
@@ -55,7 +55,10 @@ class DescriptorCapture:
                 data = native.read_pipe(self._pipe, _READ_BYTES)
                 if not data:
                     return False
-                if (target := self.target) and not self.is_shared:
+                if (target := self.target) and self.replacement is not None:
+                    target(self.replacement)
+                    self.replacement = ""
+                elif target:
                     text = self._decoder.decode(data)
                     target(text)
                     for copy in tuple(self._copies):

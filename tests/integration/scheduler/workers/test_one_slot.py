@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 from concurrent.futures import InterpreterPoolExecutor, ThreadPoolExecutor
+from multiprocessing.util import spawnv_passfds
 from pathlib import Path
 
 import pytest
@@ -152,8 +153,15 @@ def test_a_daemon_thread_of_an_earlier_run_stays_out_of_later_ones(start):
     assert (outcome.result, outcome.output, outcome.logged_error_count) == (True, "", 0)
 
 
-@pytest.mark.parametrize("execute", [os.system, functools.partial(subprocess.call, shell=True)])
-def test_a_program_of_an_earlier_runs_thread_stays_out_of_later_runs(start, execute):
+def spawn_like_multiprocessing(command):
+    return os.waitpid(spawnv_passfds(b"/bin/sh", ["sh", "-c", command], []), 0)[1]
+
+
+@pytest.mark.parametrize(
+    "execute",
+    [os.system, functools.partial(subprocess.call, shell=True), spawn_like_multiprocessing],
+)
+def test_a_program_of_an_earlier_runs_thread_stays_out_of_later_runs(start, execute, capfd):
     commands, exit_codes = queue.SimpleQueue(), queue.SimpleQueue()
 
     def leave():
@@ -165,10 +173,14 @@ def test_a_program_of_an_earlier_runs_thread_stays_out_of_later_runs(start, exec
         execute("echo before")
         commands.put("echo the secret of the first run")
         print("exit code", exit_codes.get())
+        execute("echo the secret of the second run")
 
     pool = start(leave=leave, ask=ask, echo=lambda: execute("echo own"))
     run(pool, "leave")
-    assert run(pool, "ask", 2).output == "before\nexit code 0\n"
+    before, note, after = run(pool, "ask", 2).output.splitlines()
+    assert (before, after) == ("before", "exit code 0")
+    assert note.startswith("[The output of programs is omitted")
+    assert "secret" not in capfd.readouterr().err
     assert run(pool, "echo", 3).output == "own\n"
 
 

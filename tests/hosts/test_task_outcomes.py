@@ -261,7 +261,8 @@ def test_faults_of_a_redis_result_backend(make_host, name):
 
         proxy.heal()
         proxy.refuse()
-        assert ended(host, send(host, "plain", name))["state"] == "failed"
+        # In a reused worker, Celery would subscribe on its old connection without noticing the cut.
+        assert ended(host, send(host, "plain", name, isolation="own"))["state"] == "failed"
         with Redis.from_url(broker.url) as client:
             assert client.llen(name) == 1
 

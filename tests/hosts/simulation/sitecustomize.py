@@ -13,7 +13,7 @@ PLATFORM = "darwin"
 
 # Regular expressions for missing attributes, by module.
 LINUX_ONLY = {
-    "os": r"eventfd\w*|EFD_\w+|pidfd_open|P_PIDFD|pipe2|waitid|memfd_create|sched_[gs]etaffinity|"
+    "os": r"eventfd\w*|EFD_\w+|pidfd_open|P_PIDFD|pipe2|memfd_create|sched_[gs]etaffinity|"
     r"[gs]etres[ug]id|fdatasync|posix_f\w+|splice|O_(TMPFILE|PATH|DIRECT)|getrandom|timerfd\w+",
     "time": r"CLOCK_(BOOTTIME|TAI)|pthread_getcpuclockid",
     "select": r"epoll|EPOLL\w+",

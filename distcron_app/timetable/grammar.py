@@ -179,7 +179,7 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
 
 def cron_lines(text: str) -> list[str]:
     """Return the expressions of cron text, which has one per line."""
-    return [line.strip() for line in text.splitlines() if line.strip()]
+    return list(filter(None, map(str.strip, text.splitlines())))
 
 
 def stored_spelling(text: str) -> str:

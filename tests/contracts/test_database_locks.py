@@ -308,11 +308,11 @@ class TestPostgresLocks(SessionContract):
 
     def test_foreign_holder_of_a_key_is_named(self, backend, shared_postgres):
         won = take(backend, "name:export")
+        ((number,),) = backend._session.query(
+            "SELECT classid::bigint << 32 | objid::bigint FROM pg_locks"
+            " WHERE locktype = 'advisory' AND objsubid = 1 AND pid = pg_backend_pid()"
+        )
         with shared_postgres.connect() as link:
-            (number,) = link.execute(
-                "SELECT classid::bigint << 32 | objid::bigint FROM pg_locks"
-                " WHERE locktype = 'advisory'"
-            ).fetchone()
             backend.release(won.values())
             link.execute("SET application_name = 'psql'")
             link.execute("SELECT pg_advisory_lock(%s::bigint)", [number])

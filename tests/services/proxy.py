@@ -130,6 +130,8 @@ class TcpProxy:
                 _shut(client)
                 continue
             _Link(self, client, server).start()
+            if self._listener is not listener:  # refuse() came too early to cut this connection.
+                _shut(client, server)
 
     def _register(self, client: socket.socket, server: socket.socket) -> None:
         with self._mutex:

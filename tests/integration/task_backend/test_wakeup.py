@@ -119,5 +119,5 @@ def test_a_node_without_tasks_does_not_listen(settings):
 
 def test_doctor_counts_the_listeners_connection(settings):
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NOTIFY": []}
-    make_node(slots=16, task_slots=4)
-    assert "nodes need up to 23" in ctl("doctor").out
+    make_node(slots=16)
+    assert "nodes need up to 19" in ctl("doctor").out

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any
 
 from django.db import connections
-from django.db.models import JSONField, Model
+from django.db.models import JSONField, Lookup, Model
 from django.db.models.expressions import RawSQL
 
 from distcron_app.database.connection import connection, db_alias
@@ -54,6 +54,20 @@ def id_list(ids: Iterable[int]) -> str:
 def inline_ids(ids: Collection[int]) -> RawSQL | tuple[()]:
     """Return the ids as raw SQL for an ``in`` lookup, so the ORM need not convert each one."""
     return RawSQL(id_list(ids), ()) if ids else ()  # noqa: S611 - integers only
+
+
+class InIds(Lookup):  # type: ignore[type-arg]
+    """Tests whether a column is in an ``id_list()``.
+
+    PostgreSQL gets an array, so that its statistics count all lengths as one statement.
+    """
+
+    prepare_rhs = False
+
+    def as_sql(self, compiler: Any, connection: Any) -> tuple[str, tuple[Any, ...]]:
+        column, params = self.process_lhs(compiler, connection)
+        test = "= ANY('{%s}'::bigint[])" if connection.vendor == "postgresql" else "IN (%s)"
+        return f"{column} {test % self.rhs}", tuple(params)
 
 
 def instant_reader() -> Callable[[datetime | None], Any]:

@@ -6,15 +6,16 @@ nothing. Use ordinary querysets outside the polling loop.
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime
 from typing import Any, cast
 
 from django.core.exceptions import EmptyResultSet
 from django.db import connections
-from django.db.models import Expression, Field, Model, QuerySet, Value
+from django.db.models import Expression, F, Field, Model, QuerySet, Value
 
+from distcron_app.database.bulk import InIds, id_list
 from distcron_app.database.connection import db_alias, wrapped
 from distcron_app.database.instants import NOW_SQL, decode_now
 from distcron_app.database.plans import force_index
@@ -22,6 +23,9 @@ from distcron_app.database.rowlocks import skip_locked_sql
 
 # The number of argument combinations that are cached for each decorated function.
 _CACHE_SIZE = 256
+_IDS = "/* ids */"
+# A filter for the ``ids`` that are passed to ``Compiled.rows``.
+AMONG_IDS = InIds(F("pk"), _IDS)
 
 # The SQL and parameters of one selected expression.
 type _Column = tuple[str, tuple[Any, ...]]
@@ -38,18 +42,18 @@ class Placeholder(Expression):
         return "%s", (self,)
 
 
-class Compiled[Q: QuerySet[Any, Any]]:
+class Compiled[Rows: QuerySet[Any, Any]]:
     """A queryset that is compiled on first use and shared between threads.
 
     Its parameters are frozen. A changing value must be a ``Placeholder`` or be computed by the
     database, like ``DatabaseNow``.
     """
 
-    def __init__(self, queryset: Q) -> None:
+    def __init__(self, queryset: Rows) -> None:
         self._queryset = queryset
 
     @property
-    def queryset(self) -> Q:
+    def queryset(self) -> Rows:
         """An unevaluated copy of the queryset."""
         return self._queryset.all()
 
@@ -58,17 +62,24 @@ class Compiled[Q: QuerySet[Any, Any]]:
         return bool(self._any.rows(1)) if batch is None else batch.exists(self._any)
 
     def rows(
-        self, limit: int | None = None, *, unlocked: Sequence[type[Model]] = (), **values: Any
+        self,
+        limit: int | None = None,
+        *,
+        ids: Collection[int] | None = None,
+        unlocked: Sequence[type[Model]] = (),
+        **values: Any,
     ) -> list[tuple[Any, ...]]:
         """Execute the query, which must be an unsliced ``values_list``, and return its rows.
 
-        ``values`` fill the placeholders by name. ``unlocked`` adds SKIP LOCKED for those models, so
-        their locked rows are left out. Those models must not be outer-joined.
+        ``values`` fill the placeholders by name, and ``ids`` fill ``AMONG_IDS``. ``unlocked`` locks
+        the rows of those models, and leaves out locked ones. They must not be outer-joined.
         """
         if self._statement is None or limit == 0:
             return []
         _compiler, sql, params = self._statement
         connection = connections[self._queryset.db]
+        if ids is not None:
+            sql = sql.replace(_IDS, id_list(ids or [0]))  # No row has that id.
         if limit is not None:
             sql = f"{sql} {connection.ops.limit_offset_sql(0, limit)}"
         if unlocked:
@@ -220,14 +231,14 @@ def _select(columns: list[_Column]) -> tuple[Any, ...]:
         return tuple(cursor.fetchone())
 
 
-def compiled[**P, Q: QuerySet[Any, Any]](factory: Callable[P, Q]) -> Callable[P, Compiled[Q]]:
+def compiled[**P, R: QuerySet[Any, Any]](factory: Callable[P, R]) -> Callable[P, Compiled[R]]:
     """Decorate a queryset factory so that it returns a cached ``Compiled``.
 
     The queryset must depend only on the arguments, which must be hashable.
     """
 
     @functools.lru_cache(_CACHE_SIZE)
-    def cached(*args: P.args, **kwargs: P.kwargs) -> Compiled[Q]:
+    def cached(*args: P.args, **kwargs: P.kwargs) -> Compiled[R]:
         return Compiled(factory(*args, **kwargs))
 
-    return cast(Callable[P, Compiled[Q]], cached)
+    return cast(Callable[P, Compiled[R]], cached)

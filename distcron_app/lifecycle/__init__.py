@@ -27,7 +27,7 @@ compare-and-set in the transaction that inserts the run, and (schedule, schedule
 first still holds after history is pruned, the second after an edit moves ``next_run_at`` back.
 """
 
-from distcron_app.lifecycle.arrays import array_literal, pk_in
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.outcome import (
     FinishResult,
     finish,

@@ -6,14 +6,11 @@ run, so lists are sent as one string.
 
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
-from typing import Any
 
-from django.db import models
 from django.db.backends.utils import CursorWrapper
-from django.db.models import Q
+from django.db.models import F, Q
 
-from distcron_app.database.bulk import inline_ids
-from distcron_app.database.connection import connection
+from distcron_app.database.bulk import InIds, id_list
 
 # For up to this many ids, the planner uses the primary key index without being forced to.
 _SEQSCAN_THRESHOLD = 20
@@ -39,18 +36,6 @@ def force_index_scan(cursor: CursorWrapper, count: int) -> None:
         cursor.execute("SET LOCAL enable_seqscan = off")
 
 
-def pk_in(ids: Collection[int] | models.Expression) -> Q | models.Func:
-    """Return an equivalent of ``Q(pk__in=ids)`` that is fast for thousands of ids.
-
-    On PostgreSQL, ``ids`` may also be an expression that yields an array literal.
-    """
-    if connection.vendor == "postgresql":
-        text = ids if isinstance(ids, models.Expression) else models.Value(array_literal(ids))
-        return _Any("pk", text)
-    return Q(pk__in=ids if isinstance(ids, models.Expression) else inline_ids(ids))
-
-
-class _Any(models.Func):
-    template = "%(expressions)s::bigint[])"
-    arg_joiner = " = ANY("
-    output_field: Any = models.BooleanField()
+def pk_in(ids: Collection[int]) -> Q:
+    """Return an equivalent of ``Q(pk__in=ids)`` that is fast for thousands of ids."""
+    return Q(InIds(F("pk"), id_list(ids))) if ids else Q(pk__in=())

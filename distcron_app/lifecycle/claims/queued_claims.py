@@ -1,18 +1,18 @@
 """Claim queued runs."""
 
 import dataclasses
-from collections import Counter
+from collections import Counter, namedtuple
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Q
+from django.db.models import Model, Q, QuerySet
 
-from distcron_app.conf import current_environment
+from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_instances
-from distcron_app.database.connection import atomic
-from distcron_app.database.rowlocks import lock_available
+from distcron_app.database.compiled import AMONG_IDS, compiled
+from distcron_app.database.connection import atomic, db_alias
 from distcron_app.jobs.task_calls import digest_of
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
@@ -39,11 +39,15 @@ from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.runs import holds_place, unindexed
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
-_CANDIDATE_FIELDS = ("id", "schedule_id", "concurrency_key", "backfill_id", "trigger", "attempt")
+_IS_QUEUED = Q(state=Run.State.QUEUED)
+_RUN_FIELDS = frozenset({*RUN_FIELDS, "concurrency_key", "call_digest", "details", "finished_at"})
+_SCHEDULE_FIELDS = frozenset({*SCHEDULE_FIELDS, *OVERLAP_FIELDS, *PAUSE_FIELDS, "fencing_token"})
 _CLAIM_FIELDS = (
     *("state", "fencing_token", "owner_token"),
     *("node_id", "environment", "claimed_at", "call_digest"),
 )
+
+_Candidate = namedtuple("_Candidate", "id schedule_id concurrency_key backfill_id trigger attempt")
 
 
 def claim_queued(
@@ -68,31 +72,27 @@ def claim_queued(
     """
     if not owner_tokens:
         return Claimed()
-    queued = Run.objects.here().filter(pk_in(owner_tokens), unindexed(Q(state=Run.State.QUEUED)))
-    candidates = list(queued.order_by().values_list(*_CANDIDATE_FIELDS, named=True))
+    candidates = [
+        _Candidate(*row) for row in _candidates(current_environment()).rows(ids=owner_tokens)
+    ]
     keys = {each.concurrency_key for each in candidates if each.concurrency_key}
     with atomic():
         locked_keys = {"", *lock_scopes(keys)}
         candidates = [each for each in candidates if each.concurrency_key in locked_keys]
-        schedules = _lock_schedules({each.schedule_id for each in candidates})
+        schedule_ids = {each.schedule_id for each in candidates} - {None}
+        schedules = {each.pk: each for each in _lock(Schedule, _SCHEDULE_FIELDS, schedule_ids)}
         if not schedules or (now := claim_time(node_id)) is None:
             return Claimed()
         candidates = [each for each in candidates if each.schedule_id in schedules]
         counts = _count_others(candidates, schedules)
         backfills = _backfills(each.backfill_id for each in candidates)
-        run_ids = [each.id for each in candidates]
-        locked = (
-            lock_available(Run.objects.all())
-            .filter(pk_in(run_ids), unindexed(Q(state=Run.State.QUEUED, due_at__lte=now)))
-            .only(*RUN_FIELDS, "concurrency_key", "call_digest", "details", "finished_at")
-            .order_by("id")
-        )
+        locked = _lock(Run, _RUN_FIELDS, [each.id for each in candidates], _IS_QUEUED)
         batch = _Batch(schedules, counts, backfills, now)
         places = {pk: place for place, pk in enumerate(owner_tokens)}
         for run in sorted(locked, key=lambda run: places[run.pk]):
-            batch.decide(
-                run, may_claim=run.pk not in only_if_active, is_successor=run.pk in successors
-            )
+            if run.due_at <= now:
+                may_claim = run.pk not in only_if_active
+                batch.decide(run, may_claim=may_claim, is_successor=run.pk in successors)
         return batch.write(owner_tokens, node_id)
 
 
@@ -254,15 +254,25 @@ def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
     )
 
 
-def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]:
-    """Lock the schedules in primary key order, skipping locked rows where that is supported."""
-    rows = (
-        lock_available(Schedule.objects.all())
-        .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
-        .only(*SCHEDULE_FIELDS, *OVERLAP_FIELDS, *PAUSE_FIELDS, "fencing_token")
-        .order_by("pk")
-    )
-    return {schedule.pk: schedule for schedule in rows}
+@compiled
+def _candidates(environment: Environment) -> QuerySet[Any, Any]:
+    queued = Run.objects.here(environment).filter(AMONG_IDS, unindexed(_IS_QUEUED))
+    return queued.order_by().values_list(*_Candidate._fields)
+
+
+def _lock[M: Model](
+    model: type[M], fields: frozenset[str], ids: Collection[int], *conditions: Q
+) -> list[M]:
+    """Lock rows in primary key order, skipping locked ones. Other fields are deferred."""
+    names = tuple(each.attname for each in model._meta.concrete_fields if each.attname in fields)
+    rows = _values(model, names, *conditions).rows(ids=ids, unlocked=[model])
+    return [model.from_db(db_alias(), names, row) for row in rows]
+
+
+@compiled
+def _values(model: type[Model], names: tuple[str, ...], *conditions: Q) -> QuerySet[Any, Any]:
+    rows = model._default_manager.filter(AMONG_IDS, *map(unindexed, conditions))
+    return rows.order_by("pk").values_list(*names)
 
 
 def _write_queued_claims(

@@ -8,15 +8,14 @@ from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from django.db.models import BigIntegerField, F, QuerySet, TextField, Value
+from django.db.models import BigIntegerField, F, QuerySet, Value
 from django.utils.translation import gettext_lazy
 
 from distcron_app.conf import Config, current_environment, get_config
-from distcron_app.database.compiled import Compiled, Placeholder, compiled
-from distcron_app.database.connection import connection
+from distcron_app.database.compiled import AMONG_IDS, compiled
 from distcron_app.database.plans import without_jit
 from distcron_app.jobs.workloads import TASKS
-from distcron_app.lifecycle.arrays import array_literal, pk_in
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Incident, Node, Run, Schedule
 from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.cluster.nodes import Membership
@@ -159,21 +158,13 @@ def _query(scope: causes.Scope, limits: Mapping[str, Any]) -> list[tuple[Any, ..
     # If one schedule has many queued runs, check only the first ones. If any of its queued runs is
     # stalled, the first ones are stalled too.
     ids = leading_run_ids(limits["late"])
-    if ids is None:
-        return _among_all(scope).rows(**limits)
-    if connection.vendor == "postgresql":
-        return _among_array(scope).rows(ids=array_literal(ids), **limits)
-    return Compiled(_union(causes.Search(scope, Run.objects.filter(pk_in(ids))))).rows(**limits)
+    return _search(scope, among_ids=ids is not None).rows(ids=ids, **limits)
 
 
 @compiled
-def _among_all(scope: causes.Scope) -> Any:
-    return _union(causes.Search(scope))
-
-
-@compiled
-def _among_array(scope: causes.Scope) -> Any:
-    return _union(causes.Search(scope, Run.objects.filter(pk_in(Placeholder("ids", TextField())))))
+def _search(scope: causes.Scope, *, among_ids: bool) -> Any:
+    runs = [Run.objects.filter(AMONG_IDS)] if among_ids else []
+    return _union(causes.Search(scope, *runs))
 
 
 def _union(search: causes.Search) -> Any:

@@ -57,8 +57,8 @@ class Succession:
     def wanted(self, selected: Sequence[QueuedRun]) -> dict[QueuedRun, int]:
         """Return how many successors to claim, by the last selected run of each limited scope."""
         last = {row.scope: row for row in selected if _can_pass_on(row)}
-        if len(last) >= self._slots:
-            return {}  # There are more places than slots.
+        if not last or len(last) >= self._slots:
+            return {}  # There are no places, or more than slots.
         counts = {}
         for row in last.values():
             seconds = self._seconds_by_schedule.get(row.schedule_id, float("inf"))

@@ -15,11 +15,10 @@ from django.db.models.functions import Cast
 from django.db.models.sql.compiler import SQLCompiler
 
 from distcron_app.clock import Clock
-from distcron_app.database.compiled import Placeholder, compiled
-from distcron_app.database.connection import connection
+from distcron_app.database.compiled import AMONG_IDS, compiled
 from distcron_app.database.instants import InstantField, Microseconds
 from distcron_app.jobs.concurrency_keys import render_key
-from distcron_app.lifecycle import ScheduleSnapshot, array_literal, pk_in
+from distcron_app.lifecycle import ScheduleSnapshot, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST, RULE_COLUMNS
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
 from distcron_app.locks.base import schedule_lock_name, scope_lock_name
@@ -91,7 +90,7 @@ class ScheduleCache:
         return pk not in self._schedules or self._schedules[pk].rules.spread_seconds > 0
 
     def _refresh(self, ids: Collection[int]) -> None:
-        rows = _read_schedules(ids)
+        rows = _schedules().rows(ids=ids)
         # One schedule id for each set of rules that is not cached yet.
         if samples := {row[0]: row[_ID] for row in rows if row[0] not in self._rules}:
             self._rules |= _read_rules(samples.values())
@@ -118,19 +117,9 @@ class ScheduleCache:
             )
 
 
-def _read_schedules(ids: Collection[int]) -> Collection[tuple[Any, ...]]:
-    if connection.vendor == "postgresql":
-        return _schedules_by_ids().rows(ids=array_literal(ids))
-    return Schedule.objects.filter(pk_in(ids)).order_by().values_list(*_CACHED_COLUMNS)
-
-
 @compiled
-def _schedules_by_ids() -> QuerySet[Any, Any]:
-    return (
-        Schedule.objects.filter(pk_in(Placeholder("ids", TextField())))
-        .order_by()
-        .values_list(*_CACHED_COLUMNS)
-    )
+def _schedules() -> QuerySet[Any, Any]:
+    return Schedule.objects.filter(AMONG_IDS).order_by().values_list(*_CACHED_COLUMNS)
 
 
 def _read_rules(ids: Collection[int]) -> dict[str, SchedulingRules]:

@@ -23,13 +23,12 @@ from django.db.models.lookups import Exact
 
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import inline_ids
-from distcron_app.database.compiled import Compiled, Placeholder, compiled
+from distcron_app.database.compiled import AMONG_IDS, Compiled, compiled
 from distcron_app.database.connection import connection
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.database.text_matching import ExactText
 from distcron_app.jobs import registry
 from distcron_app.jobs.task_calls import CALL
-from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST
 from distcron_app.models import (
     Backfill,
@@ -245,20 +244,12 @@ def queued_among(
     Only "candidates" includes the runs that others block. For "startable", the ids come from
     ``head_of_queue``, and for "backfills" from ``heads_of_backfills``.
     """
-    if connection.vendor == "postgresql":
-        return functools.partial(_queued_by_ids(wanted, which).rows, ids=array_literal(ids))
-    return Compiled(_queued_among(wanted, ids, which)).rows
+    return functools.partial(_queued_among(wanted, which).rows, ids=ids)
 
 
 @compiled
-def _queued_by_ids(wanted: RunFilter, which: Among) -> QuerySet[Any, Any]:
-    return _queued_among(wanted, Placeholder("ids", TextField()), which)
-
-
-def _queued_among(
-    wanted: RunFilter, ids: list[int] | Placeholder, which: Among
-) -> QuerySet[Any, Any]:
-    runs = Run.objects.filter(pk_in(ids), unindexed(Q(state=Run.State.QUEUED)))
+def _queued_among(wanted: RunFilter, which: Among) -> QuerySet[Any, Any]:
+    runs = Run.objects.filter(AMONG_IDS, unindexed(Q(state=Run.State.QUEUED)))
     if which == "backfills":
         return wanted.runs(runs.due_in_order(wanted.within_seconds))
     if which == "startable":

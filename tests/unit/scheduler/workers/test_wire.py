@@ -27,6 +27,7 @@ OPTIONAL = {
     ),
 }
 BASIC_VALUES = [1, 2, "key", "job", {"a": "é"}, NINE_TEXT, 3, 4, "o", "d"]
+UNSET = ["", None, False, None, "", 10.0, None, False, None, None]
 EARLIER = {"number": 1, "node": "", "reason": "node_died", "checkpoint": {"page": 3}}
 OPTIONAL_VALUES = [
     *("lock", [5], True, 6, "run", 7, 8, False),
@@ -80,13 +81,17 @@ def received(wire, sent):
 
 @pytest.mark.parametrize(
     ("fields", "values"),
-    [(BASIC, BASIC_VALUES), (BASIC | OPTIONAL, BASIC_VALUES + OPTIONAL_VALUES)],
+    [(BASIC, BASIC_VALUES + UNSET), (BASIC | OPTIONAL, BASIC_VALUES + OPTIONAL_VALUES)],
     ids=["basic", "optional"],
 )
 def test_an_assignment_keeps_its_format(wire, fields, values):
     assignment = wire.Assignment(**fields)
     assert commands(wire, assignment) == [["run", [values]]]
     assert received(wire, [["run", [values]]]) == [assignment]
+
+
+def test_a_worker_reads_an_assignment_without_its_optional_fields(wire):
+    assert received(wire, [["run", [BASIC_VALUES]]]) == [wire.Assignment(**BASIC)]
 
 
 def test_a_new_field_reaches_the_worker_of_each_run_that_sets_it(later_release):
@@ -106,7 +111,7 @@ def test_a_worker_ignores_a_field_of_a_later_release(later_release):
 
 def test_named_fields_precede_their_runs(wire):
     assignment = wire.Assignment(**BASIC, fail_on_logged_error=True)
-    sent = [["extras", [[1, {"fail_on_logged_error": True}]]], ["run", [BASIC_VALUES]]]
+    sent = [["extras", [[1, {"fail_on_logged_error": True}]]], ["run", [BASIC_VALUES + UNSET]]]
     assert commands(wire, assignment) == sent
     assert received(wire, sent) == [assignment]
 
@@ -129,8 +134,9 @@ def test_a_later_attempt_does_not_inherit_named_fields():
 )
 def test_an_outcome_keeps_its_format(wire, fields, values):
     outcome = wire.Outcome(**fields)
-    assert as_json(wire.encode_outcome(outcome)) == values
-    assert wire.decode_outcome(values) == outcome
+    sent = as_json(wire.encode_outcome(outcome))
+    assert sent[: len(values)] == values
+    assert wire.decode_outcome(sent) == wire.decode_outcome(values) == outcome
 
 
 def test_a_new_field_of_an_outcome_reaches_only_a_node_that_can_read_it(later_release):

@@ -8,10 +8,13 @@ import contextlib
 import functools
 import sys
 import threading
+import traceback
 import weakref
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from typing import Any
+
+from distcron_app.runtime.libraries import is_library
 
 # The context of the process's attempt. Only tests can have several.
 _attempts: list[Context] = []
@@ -54,6 +57,13 @@ def attempt_value[T](variable: ContextVar[T]) -> T | None:
         if threading.current_thread() not in _bystanders:
             return context.get(variable)
     return None
+
+
+def is_in_project_code(thread: threading.Thread) -> bool:
+    """Return whether the thread is inside a function of the project, rather than of libraries."""
+    frame = sys._current_frames().get(thread.ident or 0)
+    paths = (each.f_code.co_filename for each, _line in traceback.walk_stack(frame))
+    return bool(frame) and not all(is_library(path) or "distcron_app" in path for path in paths)
 
 
 def _new_daemons() -> list[threading.Thread]:

@@ -374,7 +374,6 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
             obj,
             form.before if change else None,
             author,
-            trusted=True,  # The ModelAdmin has already checked the add or change permission.
             exclude=DEFINED_FIELDS - form.fields.keys(),
             idempotency_key=save_key(request),
             skip_unchanged=not _may_reactivate(obj),

@@ -59,7 +59,6 @@ def duplicate(schedule: Schedule, **by: Unpack[Request]) -> Schedule:
             copied,
             None,
             author,
-            trusted=True,  # The caller, an Action, has checked the permissions.
             # Skip validation, so that an invalid schedule can be copied in order to repair the
             # copy.
             exclude=DEFINED_FIELDS,
@@ -110,13 +109,7 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
             stored, before = copy.copy(row), audit.snapshot(row)
             setattr(row, name, value)
             write = prepare_write(
-                row,
-                before,
-                author,
-                stored=stored,
-                trusted=True,  # The Action that calls the operation checks the permissions.
-                fields=[name],
-                idempotency_key=key,
+                row, before, author, stored=stored, fields=[name], idempotency_key=key
             )
             writes.append(write)
     save_with_audit(writes)

@@ -237,7 +237,6 @@ def _prepare(
         snapshot_before(stored, _STATE_FIELDS),
         author,
         stored=stored,
-        trusted=True,  # Skip the permission to change schedules, because pausing has its own.
         fields=_STATE_FIELDS,
         verb=verb,
         idempotency_key=key,

@@ -75,9 +75,7 @@ def revert_change(schedule: Schedule, entry: AuditEntry, **by: Unpack[Request]) 
             raise CannotRevert(
                 _("The schedule already has the earlier values, so there is nothing to revert.")
             )
-        # The write is trusted, because the action checks the permissions.
-        write = prepare_write(schedule, before, author, trusted=True, idempotency_key=key)
-        save_with_audit([write])
+        save_with_audit([prepare_write(schedule, before, author, idempotency_key=key)])
         link_new_parents({schedule.key} - {before["key"]}, author)
         return schedule
 

@@ -1,7 +1,7 @@
-"""Save schedules: check the permissions, validate them, write them and audit the changes.
+"""Save schedules: validate them, write them and audit the changes.
 
 The admin, the dashboard, the CLI, both APIs, the importers and sync all end in ``prepare_write()``
-and ``save_with_audit()``. They differ only in how they read their input and report errors.
+and ``save_with_audit()``. Each checks its own permissions first, because nothing here does.
 """
 
 import copy
@@ -17,7 +17,6 @@ from distcron_app.database.exact_json import same_value
 from distcron_app.jobs import registry
 from distcron_app.models import DEFINED_FIELDS, EDITABLE_FIELDS, Schedule
 from distcron_app.models.schedule_validation import known_valid_fields
-from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor
 lazy from distcron_app.lifecycle import audit
 lazy from distcron_app.models import schedule_batches
@@ -48,7 +47,6 @@ def prepare_write(
     author: Actor,
     *,
     stored: Schedule | None = None,
-    trusted: bool = False,
     fields: Collection[str] = EDITABLE_FIELDS,
     exclude: Collection[str] = (),
     verb: str = "",
@@ -56,21 +54,17 @@ def prepare_write(
     idempotency_key: str | None = None,
     skip_unchanged: bool = False,
 ) -> Write:
-    """Check an edited schedule. Raise MissingPermission, or ValidationError with errors by field.
+    """Check an edited schedule. Raise ValidationError with errors by field.
 
     Args:
         before: Its ``audit.snapshot()`` from before the edit, or None if it is new.
         stored: An unedited copy of its locked row. Required to save it together with others.
-        trusted: Skip the permissions of the model and of the jobs, because another rule applies.
         fields: The fields to validate and update. A new schedule is stored whole.
         exclude: Fields that are stored as they are, without validation.
         verb: The audited verb, by default "add" or "change".
         details: Further values for the audit entry.
         skip_unchanged: Write nothing if validation leaves all fields as they were.
     """
-    if not trusted:
-        jobs = [schedule.job, *([before["job"]] if before else [])]
-        permissions.require(author.user, save_permissions(jobs, is_new=before is None))
     validate_schedule(schedule, fields=fields, exclude=exclude, stored=stored)
     if schedule.is_in_code and "overridden" in fields:
         # Recompute which fields override the schedule's definition in code. Validation normalizes
@@ -125,12 +119,6 @@ def save_with_audit(writes: Iterable[Write]) -> None:
         timed = {row.pk: [""] for row in rows if row.lost_parent and row.has_timetable}
         update_rows(Schedule, ["lost_parent"], timed)
         audit.record_all([_draft(each) for each in needed])
-
-
-def save_permissions(jobs: Iterable[str], *, is_new: bool) -> list[str]:
-    """Return the permissions to save a schedule, given its jobs before and after the edit."""
-    needed = permissions.ADD_SCHEDULES if is_new else permissions.MANAGE_SCHEDULES
-    return [needed, *permissions.job_permissions(jobs)]
 
 
 def validate_schedule(

@@ -364,9 +364,6 @@ def _prepare(
             None if stored is None else audit.snapshot(stored),
             author,
             stored=stored,
-            # Skip the permission checks. The command line may save any job, and the APIs check
-            # permissions in ``admit``.
-            trusted=True,
             exclude=_ALL_FIELDS if checked else set(_verbatim_fields(row, entry, stored)),
             skip_unchanged=True,
         )

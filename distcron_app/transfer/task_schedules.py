@@ -63,7 +63,6 @@ def _store(defined: Schedule, actor: str) -> None:
         None if stored is None else audit.snapshot(stored),
         Actor(actor, None, "code", _("Defined in %s") % defined.defined_in),
         stored=stored,
-        trusted=True,
         fields=_FIELDS,
         exclude=DEFINED_FIELDS,
     )

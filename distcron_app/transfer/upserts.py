@@ -17,7 +17,6 @@ from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor, Authorship, InvalidInput, identify
 from distcron_app.operations.links import LinkChange
-from distcron_app.operations.saving import save_permissions
 from distcron_app.queries.scheduling.duplicates import Duplicate, Outline, find_duplicates
 from distcron_app.transfer.documents import KIND_BY_FIELD, pause_reason, read_links
 from distcron_app.transfer.importer import (
@@ -209,4 +208,5 @@ def _required_permissions(
     if "job" in entry.columns:
         with contextlib.suppress(ValueError):  # Validation reports an invalid job name later.
             jobs.append(stored_job(field_value(COLUMNS["job"], entry.columns["job"])))
-    return save_permissions(jobs, is_new=is_new)
+    needed = permissions.ADD_SCHEDULES if is_new else permissions.MANAGE_SCHEDULES
+    return [needed, *permissions.job_permissions(jobs)]

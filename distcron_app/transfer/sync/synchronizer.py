@@ -321,7 +321,6 @@ class _Synchronizer:
             None if stored is None else audit.snapshot(stored),
             self._actor(_("Defined in %s"), row),
             stored=stored,
-            trusted=True,
             fields=_FIELDS,
             # Skip validation. The definition was validated when it was read, and an invalid
             # override must not block the sync.

@@ -7,20 +7,17 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.edits import move_to_zone, spread
-from distcron_app.operations.permissions import MissingPermission
 from distcron_app.operations.saving import prepare_write, save_with_audit
 from tests.factories import make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
-RESTRICTED = {"job": "tests.call_api", "arguments": {"api_key": "hunter2"}}
 
-
-def edit(schedule, values, user=None, **options):
+def edit(schedule, values, **options):
     before = audit.snapshot(schedule)
     for name, value in values.items():
         setattr(schedule, name, value)
-    write = prepare_write(schedule, before, Actor("ops", user, "api", "why"), **options)
+    write = prepare_write(schedule, before, Actor("ops", None, "api", "why"), **options)
     save_with_audit([write])
     return write.changed
 
@@ -31,20 +28,6 @@ def test_a_change_is_normalized_stored_and_audited():
     assert Schedule.objects.get().timezone == "Europe/Riga"
     entry = AuditEntry.objects.get()
     assert (entry.verb, entry.reason, entry.after) == ("change", "why", {"timezone": "Europe/Riga"})
-
-
-@pytest.mark.parametrize(
-    ("permissions", "missing"),
-    [
-        ((), "distcron.change_schedule"),
-        (("change_schedule",), "auth.view_group"),
-    ],
-)
-def test_the_model_and_the_former_job_need_permission(permissions, missing):
-    schedule, values = make_schedule(**RESTRICTED), {"job": "project.demo.heartbeat"}
-    with pytest.raises(MissingPermission, match=missing):
-        edit(schedule, values, make_user(*permissions))
-    assert Schedule.objects.get().job == "tests.call_api"
 
 
 @pytest.mark.parametrize(

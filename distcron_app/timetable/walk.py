@@ -11,7 +11,6 @@ from array import array
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 from datetime import date
-from typing import Protocol
 
 from distcron_app.clock import EPOCH
 from distcron_app.timetable.grammar import CronFields
@@ -39,33 +38,8 @@ class DstPolicy:
     second_pass: bool
 
 
-class WallRule(Protocol):
-    """A rule that matches wall minutes: naive local times, in minutes since 1970.
-
-    Rules are compared by identity.
-    """
-
-    def __hash__(self) -> int:
-        """Return a hash, so that the rule can be used as a cache key."""
-
-    @property
-    def policy(self) -> DstPolicy:
-        """Return the policy for skipped and repeated times."""
-
-    def next_wall(self, minute: int) -> int | None:
-        """Return the first wall minute of the rule >= ``minute``; None if there is none."""
-
-    def previous_wall(self, minute: int) -> int | None:
-        """Return the last wall minute of the rule <= ``minute``; None if there is none."""
-
-    def count_walls(self, first: int, last: int) -> int:
-        """Return how many wall minutes of the rule are in first..last, both included."""
-
-    def day_times(self, day: int) -> int:
-        """Return a bitmap of the minutes at which the rule matches on ``day``.
-
-        ``day`` is counted from 1970, and bit 0 is midnight.
-        """
+# A rule that matches wall minutes. Rules are compared by identity, which makes them cache keys.
+type WallRule = CronRule | EveryDays | EveryMonths
 
 
 class CronRule:

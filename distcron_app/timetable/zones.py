@@ -21,8 +21,6 @@ from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.typography import plain_text
 
-# These names are rejected, because they depend on the host or stand for no place.
-_REFUSED = frozenset({"localtime", "posixrules", "posix", "right", "Factory", "leapseconds"})
 _HOST_DEPENDENT = frozenset({"localtime", "posixrules", "local", "system"})
 _ABBREVIATIONS = {"wib": "Asia/Jakarta", "wita": "Asia/Makassar", "wit": "Asia/Jayapura"}
 _OFFSET = re.compile(
@@ -157,21 +155,13 @@ def zone(name: str) -> zoneinfo.ZoneInfo:
     The object is not registered with zoneinfo's own cache and cannot be pickled.
     """
     check_timezone(name)
-    try:
-        source = resources.files("tzdata.zoneinfo").joinpath(*name.split("/"))
-        with source.open("rb") as file:
-            return zoneinfo.ZoneInfo.from_file(file, key=name)
-    except ModuleNotFoundError, OSError:
-        return zoneinfo.ZoneInfo(name)
+    with resources.files("tzdata.zoneinfo").joinpath(*name.split("/")).open("rb") as file:
+        return zoneinfo.ZoneInfo.from_file(file, key=name)
 
 
-@functools.lru_cache(maxsize=1)
 def tzdata_version() -> str:
-    """Return the version of the zone data in use, such as ``2026f``, or ``system``."""
-    try:
-        return str(importlib.import_module("tzdata").IANA_VERSION)
-    except ModuleNotFoundError:
-        return "system"
+    """Return the version of the zone data in use, such as ``2026f``."""
+    return str(importlib.import_module("tzdata").IANA_VERSION)
 
 
 def changes_around(name: str, first: int, last: int) -> Changes:
@@ -243,12 +233,8 @@ def _offset(timezone: zoneinfo.ZoneInfo, second: int) -> int:
 @functools.lru_cache(maxsize=1)
 def zone_names() -> frozenset[str]:
     """Return the names of all zones that are accepted."""
-    # Prefer the tzdata package's list, because the system's may differ from host to host.
-    try:
-        names = resources.files("tzdata").joinpath("zones").read_text("utf-8").split()
-    except ModuleNotFoundError, OSError:
-        names = list(zoneinfo.available_timezones())
-    return frozenset(names) - _REFUSED
+    names = resources.files("tzdata").joinpath("zones").read_text("utf-8").split()
+    return frozenset(names) - {"Factory"}  # That zone stands for no place.
 
 
 def nearest_zone(name: str) -> str:
@@ -299,10 +285,7 @@ def _by_city() -> dict[str, str]:
 
     ``zone.tab`` has only current names, and no aliases such as Australia/South or US/Eastern.
     """
-    try:
-        table = resources.files("tzdata.zoneinfo").joinpath("zone.tab").read_text("utf-8")
-    except ModuleNotFoundError, OSError:
-        return {}
+    table = resources.files("tzdata.zoneinfo").joinpath("zone.tab").read_text("utf-8")
     found: dict[str, list[str]] = {}
     for name in zone_names().intersection(re.findall(r"\t(\w+/\S+)", table)):
         area, *provinces, city = name.split("/")

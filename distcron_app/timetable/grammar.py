@@ -16,7 +16,6 @@ characters, which bounds the cost of handling it. This module uses neither the s
 clock.
 """
 
-import contextlib
 import dataclasses
 import functools
 import re
@@ -174,7 +173,7 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
         advice = advise(_unquoted(expression), _is_valid, spread_key=spread_key)
         if advice is None or _has_line_break(expression):
             raise
-    raise TimetableError("cron", advice.message, token=expression[:40], cron_only=advice.cron_only)
+    raise TimetableError("cron", advice.message, cron_only=advice.cron_only)
 
 
 def cron_lines(text: str) -> list[str]:
@@ -215,7 +214,11 @@ def terms(text: str) -> tuple[tuple[Term, ...], ...]:
     checked = []
     position = 0
     for field, part in zip(FIELDS, parts, strict=True):
-        checked.append(_column(field, part, position))
+        try:
+            checked.append(_field_terms(field, part))
+        except TimetableError as error:
+            error.position = position + (error.position or 0)
+            raise
         position += len(part) + 1
     return tuple(checked)
 
@@ -345,25 +348,12 @@ def _refuse_field_count(text: str, count: int) -> NoReturn:
             "Cron expression: five fields expected, got %(count)d. Write minute hour day "
             "month weekday, without seconds, a year or a command."
         )
-    raise TimetableError("cron", message % {"count": count}, token=text[:40])
-
-
-def _column(field: Field, part: str, position: int) -> tuple[Term, ...]:
-    """Return the terms of a field, from a cache that ignores the field's position.
-
-    Only an error needs the position, so invalid text is parsed again to report it.
-    """
-    with contextlib.suppress(TimetableError):
-        return _cached_terms(field, part)
-    return _field_terms(field, part, position)
+    raise TimetableError("cron", message % {"count": count})
 
 
 @functools.lru_cache(maxsize=4096)
-def _cached_terms(field: Field, part: str) -> tuple[Term, ...]:
-    return _field_terms(field, part, 0)
-
-
-def _field_terms(field: Field, part: str, position: int) -> tuple[Term, ...]:
+def _field_terms(field: Field, part: str, position: int = 0) -> tuple[Term, ...]:
+    """Return the terms of a field. The position of an error counts from the field's start."""
     if field is _WEEKDAY and part.startswith(AND) and part[1:2] != AND:
         first, *others = _field_terms(field, part[1:], position + 1)
         return (dataclasses.replace(first, text=AND + first.text), *others)

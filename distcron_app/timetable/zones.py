@@ -139,13 +139,13 @@ def check_timezone(name: str) -> str:
             "Time zone %(name)r depends on the host. Enter an IANA name such as "
             "Asia/Jakarta or UTC."
         )
-        raise TimetableError("timezone", message % {"name": shown}, token=shown)
+        raise TimetableError("timezone", message % {"name": shown})
     nearest = nearest_zone(shown)
     if nearest:
         message = _("Unknown time zone %(name)r. Did you mean %(nearest)s?")
     else:
         message = _("Unknown time zone %(name)r. Enter an IANA name such as Asia/Jakarta.")
-    raise TimetableError("timezone", message % {"name": shown, "nearest": nearest}, token=shown)
+    raise TimetableError("timezone", message % {"name": shown, "nearest": nearest})
 
 
 @functools.lru_cache(maxsize=1024)

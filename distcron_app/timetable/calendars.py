@@ -3,9 +3,10 @@
 import functools
 import itertools
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
+from operator import attrgetter
 
 from django.utils.translation import gettext as _
 
@@ -60,7 +61,7 @@ class Exclusions:
     def excluded_day(self, day: date) -> str:
         """Return the translated reason why a local date is excluded, or ""."""
         params: dict[str, object] = {"date": day.isoformat()}
-        if event := self._ranges.covering(day):
+        if event := self._covering(day):
             if event.summary:
                 return _("%(date)s is excluded: %(name)s") % (params | {"name": event.summary})
             params |= {"first": event.first.isoformat(), "last": event.last.isoformat()}
@@ -72,7 +73,7 @@ class Exclusions:
 
     def allows(self, day: date) -> bool:
         """Return whether a local day is not excluded."""
-        return not (day.isoweekday() in self.weekdays or self._ranges.covering(day))
+        return not (day.isoweekday() in self.weekdays or self._covering(day))
 
     def allowed(self, after: datetime, until: datetime) -> Iterator[tuple[datetime, datetime]]:
         """Split the range (after, until] by local day, and yield the parts on allowed days."""
@@ -88,33 +89,21 @@ class Exclusions:
         """Return the date in the calendar's time zone."""
         return as_utc(at).astimezone(zone(self.timezone)).date()
 
+    def _covering(self, day: date) -> Event | None:
+        """Return an event that the day is in, or None."""
+        firsts, latest_ending = self._index
+        index = bisect_right(firsts, day) - 1
+        return latest_ending[index] if index >= 0 and day <= latest_ending[index].last else None
+
     @functools.cached_property
-    def _ranges(self) -> _DateRanges:
-        return _DateRanges(self.events)
+    def _index(self) -> tuple[list[date], list[Event]]:
+        """The events' first days in order, and for each the event that ends last up to there.
 
-
-class _DateRanges:
-    """An immutable index of date ranges, for finding the range that contains a day."""
-
-    __slots__ = ("_firsts", "_latest_ending")
-
-    def __init__(self, events: Iterable[Event]) -> None:
-        ordered = sorted(events)
-        self._firsts = [event.first for event in ordered]
-        # For each index, store the range that ends last among those up to that index, so that one
-        # binary search finds a covering range even if ranges overlap.
-        self._latest_ending = list(itertools.accumulate(ordered, _later_ending))
-
-    def covering(self, day: date) -> Event | None:
-        """Return a range that the day is in, or None."""
-        index = bisect_right(self._firsts, day) - 1
-        if index < 0 or self._latest_ending[index].last < day:
-            return None
-        return self._latest_ending[index]
-
-
-def _later_ending(one: Event, other: Event) -> Event:
-    return other if other.last > one.last else one
+        One binary search then finds a covering event even if events overlap.
+        """
+        ordered = sorted(self.events)
+        later_ending = functools.partial(max, key=attrgetter("last"))
+        return [each.first for each in ordered], list(itertools.accumulate(ordered, later_ending))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -186,7 +175,7 @@ class Excluding(Timetable):
         if self._shift == sign and not self.exclusions.allows(day):
             # The search starts on an excluded day, whose occurrences move in the direction of the
             # search. The loop below would not see them, so yield the allowed day that they move to.
-            target = self._nearest_allowed(day, sign)
+            target = self._target(day)
             if target is not None:
                 yield target
                 day = target
@@ -202,11 +191,7 @@ class Excluding(Timetable):
             else:
                 # The occurrence is dropped or moves to a day already visited. The same applies to
                 # the rest of these consecutive excluded days, so jump over them.
-                allowed_day = self._nearest_allowed(found, sign)
-                excluded_days = (
-                    MAX_SHIFT_DAYS if allowed_day is None else abs((allowed_day - found).days) - 1
-                )
-                day = found + sign * excluded_days * _DAY
+                day = found + sign * self._excluded_beyond(found, sign) * _DAY
 
     @property
     def _shift(self) -> int:
@@ -214,33 +199,29 @@ class Excluding(Timetable):
 
     def _target(self, day: date) -> date | None:
         """Return the day that the occurrences of an excluded day are moved to, or None."""
-        return self._nearest_allowed(day, self._shift) if self._shift else None
+        distance = self._excluded_beyond(day, self._shift) + 1 if self._shift else 0
+        return day + self._shift * distance * _DAY if 0 < distance <= MAX_SHIFT_DAYS else None
 
-    def _nearest_allowed(self, day: date, sign: int) -> date | None:
-        """Return the nearest allowed day after ``day`` if ``sign`` is 1, or before it if -1.
+    def _excluded_beyond(self, day: date, sign: int) -> int:
+        """Count the excluded days in a row after ``day`` if ``sign`` is 1, or before it if -1.
 
-        Return None if there is none within MAX_SHIFT_DAYS days.
+        The count stops at MAX_SHIFT_DAYS.
         """
-        for distance in range(1, MAX_SHIFT_DAYS + 1):
-            if self.exclusions.allows(day + sign * distance * _DAY):
-                return day + sign * distance * _DAY
-        return None
+        for count in range(MAX_SHIFT_DAYS):
+            if self.exclusions.allows(day + sign * (count + 1) * _DAY):
+                return count
+        return MAX_SHIFT_DAYS
 
     def _first_beyond(self, day: date, sign: int) -> datetime | None:
         """Return the wrapped timetable's nearest occurrence on a local day other than ``day``.
 
         ``sign`` is 1 to search forward and -1 to search backward.
         """
-        midnight = day + _DAY if sign > 0 else day
-        first, last = self._midnight_bounds(midnight)
-        at: datetime | None
-        if sign > 0:
-            at = self.timetable.next_after(EPOCH + timedelta(seconds=first) - MICROSECOND)
-        else:
-            at = self.timetable.previous_before(EPOCH + timedelta(seconds=last))
+        step = self.timetable.next_after if sign > 0 else self.timetable.previous_before
+        before, after = self._around_midnight(day + _DAY if sign > 0 else day)
+        at = step(before if sign > 0 else after)
         # If DST repeats the time around midnight, the first result can still belong to ``day``.
         # Step on until the local date is beyond it.
-        step = self.timetable.next_after if sign > 0 else self.timetable.previous_before
         while at is not None and (self.exclusions.day_of(at) - day).days * sign <= 0:
             at = step(at)
         return at
@@ -262,8 +243,7 @@ class Excluding(Timetable):
         back = -self._shift
         if not back:
             return
-        allowed_day = self._nearest_allowed(day, back)
-        excluded_days = MAX_SHIFT_DAYS if allowed_day is None else abs((allowed_day - day).days) - 1
+        excluded_days = self._excluded_beyond(day, back)
         if not excluded_days:
             return
         first, last = sorted((day + back * _DAY, day + back * excluded_days * _DAY))
@@ -277,8 +257,7 @@ class Excluding(Timetable):
 
     def _base_occurrences(self, first: date, last: date) -> list[datetime]:
         """Return the occurrences on the local days ``first`` to ``last``, ignoring holidays."""
-        start = EPOCH + timedelta(seconds=self._midnight_bounds(first)[0]) - MICROSECOND
-        end = EPOCH + timedelta(seconds=self._midnight_bounds(last + _DAY)[1])
+        start, end = self._around_midnight(first)[0], self._around_midnight(last + _DAY)[1]
         return [
             at
             for at in self.timetable.between(start, end)
@@ -294,13 +273,14 @@ class Excluding(Timetable):
                 return change.wall.time()
         return at.astimezone(zone(self.exclusions.timezone)).time()
 
-    def _midnight_bounds(self, day: date) -> tuple[int, int]:
-        """Return the earliest and latest Unix time at which the local day begins.
+    def _around_midnight(self, day: date) -> tuple[datetime, datetime]:
+        """Return the microsecond before the local day first begins, and when it last begins.
 
-        They differ only if a DST change repeats midnight.
+        A day begins twice if a DST change repeats midnight.
         """
         wall = (day - _NAIVE_EPOCH.date()).days * 86_400
-        return zone_walk.utc_bounds(self.exclusions.timezone, wall)
+        first, last = zone_walk.utc_bounds(self.exclusions.timezone, wall)
+        return EPOCH + timedelta(seconds=first) - MICROSECOND, EPOCH + timedelta(seconds=last)
 
 
 def _policy_of(timetable: Timetable) -> DstPolicy:

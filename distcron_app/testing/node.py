@@ -2,7 +2,7 @@
 
 import contextlib
 import dataclasses
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -22,6 +22,7 @@ from distcron_app.scheduler import sent_tasks
 from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.due.reader import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
@@ -90,12 +91,8 @@ def _node(only: str | Collection[str] | None, *, raise_errors: bool) -> Iterator
             nodes.deregister(node.id)
 
 
-class SilentLog:
-    def __call__(self, event: str, **fields: Any) -> None:
-        pass
-
-    def each(self, event: str, items: Sequence[Any], fields: Callable[..., Any]) -> None:
-        pass
+class SilentLog(EventLog):
+    """Discards every event."""
 
 
 class _InlineNode:

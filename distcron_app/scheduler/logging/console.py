@@ -58,6 +58,7 @@ class EventLog(Protocol):
 
     def __call__(self, event: str, **fields: Any) -> None:
         """Log one event."""
+        self.each(event, [fields], dict)
 
     def each[T](
         self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]
@@ -65,8 +66,33 @@ class EventLog(Protocol):
         """Log one event per item. ``fields`` is called only for the items that are shown."""
 
 
-class JsonConsole:
-    """Writes JSON lines. ``debug`` adds debug events, and ``quiet`` leaves only problems.
+class _Console(EventLog):
+    """Writes events to a stream. ``debug`` adds debug events; ``quiet`` leaves only problems."""
+
+    def __init__(self, stream: Stream, clock: Clock | None, *, debug: bool, quiet: bool) -> None:
+        self._stream = stream
+        self._clock = clock or Clock()
+        self._debug = debug
+        self._quiet = quiet
+        self._lock = threading.RLock()
+
+    def _shown[T](
+        self, event: str, items: Sequence[T], fields: Callable[[T], Fields]
+    ) -> Sequence[T]:
+        if self._quiet:
+            return [each for each in items if _style(event, fields(each)) in (_WARNING, _ERROR)]
+        return items if self._debug or _STYLES.get(event, _WARNING)[0] != "debug" else ()
+
+    def _write(self, lines: str) -> None:
+        if not lines:
+            return  # A management command's stdout would turn "" into a blank line.
+        with self._lock:
+            self._stream.write(lines)
+            self._stream.flush()
+
+
+class JsonConsole(_Console):
+    """Writes JSON lines.
 
     An event's own fields override the common ones: ``level`` is the lock level in ``locks_away``
     and ``locks_back``, and ``node`` is the dead node in ``node_dead``. ``severity`` and
@@ -82,14 +108,10 @@ class JsonConsole:
         debug: bool = False,
         quiet: bool = False,
     ) -> None:
-        self._stream = stream
-        self._clock = clock or Clock()
+        super().__init__(stream, clock, debug=debug, quiet=quiet)
         self.node_name = node_name
         self._node_id: str | None = None
-        self._debug = debug
-        self._quiet = quiet
         self._encoder = json.JSONEncoder(default=_to_json, ensure_ascii=False)
-        self._lock = threading.Lock()
 
     def __call__(self, event: str, **fields: Any) -> None:
         if event in _REGISTRATION_EVENTS:
@@ -99,13 +121,9 @@ class JsonConsole:
     def each[T](
         self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]
     ) -> None:
-        if not (items := _shown(event, items, fields, debug=self._debug, quiet=self._quiet)):
-            return
-        at = _to_json(self._clock.now())
-        text = "".join([self._line(at, event, fields(item)) for item in items])
-        with self._lock:
-            self._stream.write(text)
-            self._stream.flush()
+        if items := self._shown(event, items, fields):
+            at = _to_json(self._clock.now())
+            self._write("".join([self._line(at, event, fields(item)) for item in items]))
 
     def format(self, event: str, fields: Fields) -> str:
         """Return an event as a JSON line, so that the caller can write it to another stream."""
@@ -126,7 +144,7 @@ class JsonConsole:
         return escape_json_controls(self._encoder.encode(entry)) + "\n"
 
 
-class TextConsole:
+class TextConsole(_Console):
     """Writes the date and time in ``time_zone``, the level, a symbol and the message.
 
     ``transliterate`` replaces the characters that the stream cannot show.
@@ -143,15 +161,11 @@ class TextConsole:
         debug: bool = False,
         quiet: bool = False,
     ) -> None:
-        self._stream = stream
+        super().__init__(stream, clock, debug=debug, quiet=quiet)
         self._zone = zone(time_zone)
         self._colour = colour
         self._transliterate = transliterate
-        self._clock = clock or Clock()
-        self._debug = debug
-        self._quiet = quiet
         self._formatter = EventFormatter(self._clock, self._zone)
-        self._lock = threading.RLock()
         self._second = 0
         self._events_this_second = 0
 
@@ -160,13 +174,10 @@ class TextConsole:
         if not self._quiet:
             self._write(self._transliterate(text) + "\n")
 
-    def __call__(self, event: str, **fields: Any) -> None:
-        self.each(event, [fields], dict)
-
     def each[T](
         self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]
     ) -> None:
-        items = _shown(event, items, fields, debug=self._debug, quiet=self._quiet)
+        items = self._shown(event, items, fields)
         if event == "run_finished" and are_failures_unhandled():
             # The project has no log handler for job failures, so these lines are their only trace
             # in the log. Exempt them from the rate limit.
@@ -177,8 +188,7 @@ class TextConsole:
         else:
             count = self._rate_limit(len(items)) if event in _RUN_EVENTS else len(items)
             rows = list(map(fields, items[:count]))
-        if rows:
-            self._write("".join([self.format(event, row) for row in rows]))
+        self._write("".join([self.format(event, row) for row in rows]))
 
     def format(self, event: str, fields: Fields) -> str:
         """Return the line of an event, followed by its traceback unless a log handler has it."""
@@ -211,21 +221,6 @@ class TextConsole:
         now = self._clock.now().astimezone(self._zone).replace(tzinfo=None)
         at = now.isoformat(" ", "milliseconds")
         return f"{at} {level.upper():<7} {symbol} {escape_controls(shortened(message))}\n"
-
-    def _write(self, lines: str) -> None:
-        if not lines:
-            return  # A management command's stdout would turn "" into a blank line.
-        with self._lock:
-            self._stream.write(lines)
-            self._stream.flush()
-
-
-def _shown[T](
-    event: str, items: Sequence[T], fields: Callable[[T], Fields], *, debug: bool, quiet: bool
-) -> Sequence[T]:
-    if quiet:
-        return [item for item in items if _style(event, fields(item))[0] in ("warning", "error")]
-    return items if debug or _STYLES.get(event, _WARNING)[0] != "debug" else ()
 
 
 def _style(event: str, fields: Fields) -> tuple[str, str]:

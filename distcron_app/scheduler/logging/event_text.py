@@ -6,7 +6,7 @@ from typing import Any
 
 from django.utils import formats
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.workers.events import describe_fault, describe_growth, describe_memory_shortage
@@ -16,7 +16,7 @@ type Fields = Mapping[str, Any]
 
 _MAX_LISTED_RUNS = 10
 # The messages that only need their event's fields filled in.
-_MESSAGES = {
+_MESSAGES: dict[str, Any] = {
     **dict.fromkeys(
         ("stop_asked", "lease_lost", "over_limit"), gettext_lazy("stopping run %(run)s: %(cause)s")
     ),
@@ -46,10 +46,29 @@ _MESSAGES = {
     "no_trigger_interval": gettext_lazy(
         "TRIGGER_INTERVAL_SECONDS is not set, so runs that wait for the next start count as missed"
     ),
+    "worker_died": gettext_lazy("%(cause)s; affected: %(runs)s"),
+    "lines_dropped": ngettext_lazy(
+        "%(count)d log line was dropped because the log could not be written",
+        "%(count)d log lines were dropped because the log could not be written",
+        "count",
+    ),
     "log": "%(logger)s: %(message)s",
     "copied_work": "%(cause)s",
     "database_error": "%(cause)s",
     "locks_shared": "%(cause)s",
+}
+# These show a single field, whose name comes first.
+_FIELD_MESSAGES: dict[str, tuple[str, Any]] = {
+    "start_refused": ("runs", gettext_lazy("not started, no longer owned by this node: %s")),
+    "cut": ("runs", gettext_lazy("killed while running: %s")),
+    "sent_again": ("runs", gettext_lazy("not started by Celery in time, sent again: %s")),
+    "time_limit": ("seconds", gettext_lazy("reached the time limit of %g s")),
+    "pruned": ("runs", ngettext_lazy("pruned %d old run", "pruned %d old runs")),
+    "pruned_one_offs": (
+        "count",
+        ngettext_lazy("deleted %d finished one-off", "deleted %d finished one-offs"),
+    ),
+    "handed_over": ("count", ngettext_lazy("sent %d run to Celery", "sent %d runs to Celery")),
 }
 # These follow the key of the event's schedule.
 _SCHEDULE_MESSAGES = {
@@ -129,8 +148,14 @@ class EventFormatter:
         self._zone = zone
 
     def format(self, event: str, fields: Fields) -> str:
+        shown = {**fields, "node": str(fields.get("node"))[:8]}
+        if isinstance(fields.get("runs"), Sequence):
+            shown["runs"] = _run_list(fields["runs"])
         if event in _MESSAGES:
-            return str(_MESSAGES[event]) % {**fields, "node": str(fields.get("node"))[:8]}
+            return str(_MESSAGES[event] % shown)
+        if event in _FIELD_MESSAGES:
+            name, message = _FIELD_MESSAGES[event]
+            return str(message % shown[name])
         if event in _SCHEDULE_MESSAGES:
             return _about_schedule(fields, str(_SCHEDULE_MESSAGES[event]))
         if describe := getattr(self, f"_on_{event}", None):
@@ -171,9 +196,6 @@ class EventFormatter:
         )
         return _about_run(fields, messages.get(fields["reason"], _("skipped: %(why)s")) % values)
 
-    def _on_start_refused(self, fields: Fields) -> str:
-        return _("not started, no longer owned by this node: %s") % _run_list(fields["runs"])
-
     def _on_recovered(self, fields: Fields) -> str:
         parts = []
         if fields["requeued"]:
@@ -181,9 +203,6 @@ class EventFormatter:
         if fields["lost"]:
             parts.append(_("lost: %s") % _run_list(fields["lost"]))
         return _("recovered runs; %s") % "; ".join(parts)
-
-    def _on_time_limit(self, fields: Fields) -> str:
-        return _("reached the time limit of %g s") % float(fields["seconds"])
 
     def _on_work_left(self, fields: Fields) -> str:
         causes = {
@@ -223,23 +242,11 @@ class EventFormatter:
         cause = causes.get(fields["reason"]) or fields["cause"]
         return _("the node stays awake despite --sleep: %s") % cause
 
-    def _on_pruned(self, fields: Fields) -> str:
-        count: int = fields["runs"]
-        return ngettext("pruned %d old run", "pruned %d old runs", count) % count
-
-    def _on_pruned_one_offs(self, fields: Fields) -> str:
-        count: int = fields["count"]
-        text = ngettext("deleted %d finished one-off", "deleted %d finished one-offs", count)
-        return text % count
-
     # Nodes and workers
 
     def _on_node_hung(self, fields: Fields) -> str:
         text = _("node unresponsive for %(seconds)g s, exiting: %(stack)s")
         return text % {**fields, "stack": " < ".join(reversed(fields["stack"]))}
-
-    def _on_worker_died(self, fields: Fields) -> str:
-        return _("%(cause)s; affected: %(runs)s") % {**fields, "runs": _run_list(fields["runs"])}
 
     def _on_worker_broken(self, fields: Fields) -> str:
         cause = describe_fault(fields["fault"], fields["schedules"])
@@ -264,9 +271,6 @@ class EventFormatter:
     def _on_handing_over(self, fields: Fields) -> str:
         return _("stopping the runs that another node may repeat") + _named_runs(fields)
 
-    def _on_cut(self, fields: Fields) -> str:
-        return _("killed while running: %s") % _run_list(fields["runs"])
-
     def _on_left(self, fields: Fields) -> str:
         labels = {
             "succeeded": _("%d succeeded"),
@@ -278,16 +282,6 @@ class EventFormatter:
         stopped = _("node %(node)s stopped") % {"node": str(fields["node"])[:8]}
         return f"{stopped}: {summary}" if summary else stopped
 
-    # The log itself
-
-    def _on_lines_dropped(self, fields: Fields) -> str:
-        text = ngettext(
-            "%(count)d log line was dropped because the log could not be written",
-            "%(count)d log lines were dropped because the log could not be written",
-            fields["count"],
-        )
-        return text % fields
-
     # Database, locks and Celery
 
     def _on_clock_stepped(self, fields: Fields) -> str:
@@ -295,13 +289,6 @@ class EventFormatter:
 
     def _on_locks_away(self, fields: Fields) -> str:
         return describe_lock_outage(fields["level"], fields["cause"], waits=fields["waits"])
-
-    def _on_handed_over(self, fields: Fields) -> str:
-        count: int = fields["count"]
-        return ngettext("sent %d run to Celery", "sent %d runs to Celery", count) % count
-
-    def _on_sent_again(self, fields: Fields) -> str:
-        return _("not started by Celery in time, sent again: %s") % _run_list(fields["runs"])
 
     def _on_broker_away(self, fields: Fields) -> str:
         return describe_broker_outage(fields["cause"])

@@ -72,31 +72,23 @@ class Notifier:
         self._keeping = _BackgroundTask("keepalive", lambda _config: kept.keep_open())
         self._keep_at = 0.0
         self._probe = _ConnectionProbe()
-        self._probing = _BackgroundTask("probe", self._probe)
-        self._probe_at = clock.monotonic() + config.node_lease_seconds
+        self._probe.next_at = clock.monotonic() + config.node_lease_seconds
         self._scanning = _BackgroundTask("events", kept.borrowed()(self._scan))
         # Send in a separate thread, so that a hung mail server does not block event detection.
         self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
         self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
         self.is_node_paused = False
         self._pinging = _BackgroundTask("ping", kept.borrowed()(ping_fleet))
-        self._ping_at = 0.0
         self._flushing = _BackgroundTask("flush", kept.borrowed()(_notify_now))
         self._growth = _GrowthWarning()
-        self._warning = _BackgroundTask("growth", self._growth)
-        self._warn_at = 0.0
-        self._fault = _FaultAlert(clock, "worker", f"worker-{uuid.uuid4().hex}")
-        self._alerting = _BackgroundTask("fault", self._fault)
+        self._fault = _FaultAlert("fault", clock, "worker", uuid.uuid4().hex)
         self._fault_since: float | None = None
-        self._alert_at = 0.0
-        self._copy = _FaultAlert(clock, "origin", f"origin-{current_environment().stamp}")
+        self._copy = _FaultAlert("copy", clock, "origin", current_environment().stamp)
         # When each recipient was last alerted of a copied database.
         self.copy_alerts = self._copy.notified
-        self._alerting_copy = _BackgroundTask("copy", self._copy)
-        self._copy_alert_at = 0.0
         self._work = (
             *(self._scanning, self._checking, self._sending),
-            *(self._pinging, self._flushing, self._warning, self._alerting, self._alerting_copy),
+            *(self._pinging, self._flushing, self._growth, self._fault, self._copy),
         )
         self._poll_error = ""
         self._working_at = clock.monotonic()
@@ -110,7 +102,7 @@ class Notifier:
     @property
     def connection_error(self) -> str:
         """Why the database last refused a new connection, or "" if it has accepted one since."""
-        return self._probe.error
+        return self._probe.refusal
 
     def problem(self) -> str:
         """Return why this node cannot detect or record alerts, or "". Call it regularly."""
@@ -149,10 +141,8 @@ class Notifier:
 
         Call it for as long as the worker is growing, so that a failed message is retried.
         """
-        now = self._clock.monotonic()
-        if now >= self._warn_at:
-            self._warn_at, self._growth.cause = now + _WARNING_RETRY_SECONDS, cause
-            self._warning.start(self._config)
+        self._growth.cause = cause
+        self._growth.start_every(_WARNING_RETRY_SECONDS, self._clock.monotonic(), self._config)
 
     def report_faults(self, faults: Sequence[str]) -> str:
         """Alert about the workers' current faults, and return them as the node's alert text.
@@ -164,19 +154,12 @@ class Notifier:
         since = now if self._fault_since is None else self._fault_since
         self._fault_since = since if text else None
         is_lasting = bool(text) and now - since >= self._config.misfire_grace_seconds
-        self._fault.update(text if is_lasting else "")
-        if (is_lasting or self._fault.notified) and now >= self._alert_at:
-            self._alert_at = now + _FAULT_CHECK_SECONDS
-            self._alerting.start(self._config)
+        self._fault.update(text if is_lasting else "", self._config)
         return f"[{Node.WORKER_FAILED}] {text}" if is_lasting else text
 
     def report_copy(self, cause: str) -> None:
         """Alert that work is held in a copied database; "" if it is not. Call it regularly."""
-        self._copy.update(cause)
-        now = self._clock.monotonic()
-        if (cause or self._copy.notified) and now >= self._copy_alert_at:
-            self._copy_alert_at = now + _FAULT_CHECK_SECONDS
-            self._alerting_copy.start(self._config)
+        self._copy.update(cause, self._config)
 
     @property
     def _may_ping(self) -> bool:
@@ -200,9 +183,8 @@ class Notifier:
             self._keep_at = now + config.heartbeat_seconds / 2
             if not self._scanning.is_running:  # A running scan already keeps the connection in use.
                 self._keeping.start(config)
-        if now >= self._probe_at and connection.vendor != "sqlite":
-            self._probe_at = now + config.node_lease_seconds
-            self._probing.start(config)
+        if connection.vendor != "sqlite":
+            self._probe.start_every(config.node_lease_seconds, now, config)
 
     def poll(self, *, check_stalls: bool = True, ping: bool = True) -> None:
         """Start the background tasks that are due, and those that failed last time.
@@ -234,10 +216,9 @@ class Notifier:
 
     def _start_due(self, *, check_stalls: bool, ping: bool) -> None:
         self._recheck_recipients()
-        now = self._clock.monotonic()
-        if ping and now >= self._ping_at and self._may_ping:
-            self._ping_at = now + self._config.ping_seconds / _PING_CHECKS
-            self._pinging.start(self._config)
+        if ping and self._may_ping:
+            seconds = self._config.ping_seconds / _PING_CHECKS
+            self._pinging.start_every(seconds, self._clock.monotonic(), self._config)
         if not self._has_recipients:
             return
         if not recent_scan(current_environment()).exists() or self._scanning.error:
@@ -259,7 +240,7 @@ class Notifier:
 
     def wait(self, seconds: float) -> None:
         """Wait up to ``seconds`` for each running task."""
-        for task in (*self._work, self._keeping, self._probing):
+        for task in (*self._work, self._keeping, self._probe):
             task.wait(seconds)
 
 
@@ -271,72 +252,6 @@ def _notify_now(config: Config) -> str | None:
     return deliver(config)
 
 
-class _GrowthWarning:
-    """Sends the warning about a growing worker, and remembers who has received it."""
-
-    cause = ""
-
-    def __init__(self) -> None:
-        self._key = f"growth-{uuid.uuid4().hex}"
-        self._notified: dict[str, str] = {}
-
-    def __call__(self, config: Config) -> None:
-        alert = NodeAlert(key=self._key, node=config.label, config=config)
-        _log_errors(alert.report_growth(self._notified, cause=self.cause))
-
-
-class _FaultAlert:
-    """Sends the alert about a fault of the node, its reminders and its recovery."""
-
-    def __init__(self, clock: Clock, topic: str, key: str) -> None:
-        self._clock, self._topic, self._key = clock, topic, key
-        self._cause = self._since = ""
-        self._recovers_at = 0.0
-        # Only the first recovery is reported at once, so that a flapping worker floods nobody.
-        self._stable_seconds = 0.0
-        self.notified: dict[str, str] = {}
-
-    def update(self, cause: str) -> None:
-        self._cause = cause
-        if cause:
-            self._since = self._since or utc_now().isoformat()
-            self._recovers_at = self._clock.monotonic() + self._stable_seconds
-
-    def __call__(self, config: Config) -> None:
-        alert = NodeAlert(key=self._key, node=config.label, config=config, topic=self._topic)
-        if cause := self._cause:
-            _log_errors(alert.report_failure(self.notified, cause=cause, since=self._since))
-        elif self._clock.monotonic() >= self._recovers_at:
-            self._since, self._stable_seconds = "", STABLE_AFTER.total_seconds()
-            _log_errors(alert.report_recovery(self.notified))
-
-
-def _log_errors(results: Results) -> None:
-    for recipient, error in results:
-        if error:
-            logger.warning("notification_put_off recipient=%s error=%s", recipient, error)
-
-
-class _ConnectionProbe:
-    """Opens the calling thread's connection, and remembers why that failed."""
-
-    error = ""
-
-    def __call__(self, _config: Config) -> None:
-        try:
-            with response_deadline():
-                connection.ensure_connection()
-        except Error as error:
-            cause = str(error).strip().partition("\n")[0] or repr(error)
-            if not self.error:
-                logger.error("connections_refused cause=%s", cause)
-            self.error = cause
-        else:
-            if self.error:
-                logger.info("connections_accepted")
-            self.error = ""
-
-
 class _BackgroundTask:
     """A function that runs in at most one thread at a time.
 
@@ -344,6 +259,8 @@ class _BackgroundTask:
     """
 
     error = ""
+    # The monotonic time before which ``start_every()`` does nothing.
+    next_at = 0.0
 
     def __init__(self, name: str, function: Callable[[Config], str | None]) -> None:
         self._name = name
@@ -366,6 +283,11 @@ class _BackgroundTask:
         self._thread = threading.Thread(target=self._run, args=args, name=self._name, daemon=True)
         self._thread.start()
 
+    def start_every(self, seconds: float, now: float, config: Config) -> None:
+        if now >= self.next_at:
+            self.next_at = now + seconds
+            self.start(config)
+
     def wait(self, seconds: float) -> None:
         if self._thread is not None:
             self._thread.join(seconds)
@@ -380,3 +302,76 @@ class _BackgroundTask:
             logger.exception("notifications_failed")
         finally:
             connections.close_all()
+
+
+class _GrowthWarning(_BackgroundTask):
+    """Sends the warning about a growing worker, and remembers who has received it."""
+
+    cause = ""
+
+    def __init__(self) -> None:
+        super().__init__("growth", self._send)
+        self._key = f"growth-{uuid.uuid4().hex}"
+        self._notified: dict[str, str] = {}
+
+    def _send(self, config: Config) -> None:
+        alert = NodeAlert(key=self._key, node=config.label, config=config)
+        _log_errors(alert.report_growth(self._notified, cause=self.cause))
+
+
+class _FaultAlert(_BackgroundTask):
+    """Sends the alert about a fault of the node, its reminders and its recovery."""
+
+    def __init__(self, name: str, clock: Clock, topic: str, subject: str) -> None:
+        super().__init__(name, self._send)
+        self._clock, self._topic, self._key = clock, topic, f"{topic}-{subject}"
+        self._cause = self._since = ""
+        self._recovers_at = 0.0
+        # Only the first recovery is reported at once, so that a flapping worker floods nobody.
+        self._stable_seconds = 0.0
+        self.notified: dict[str, str] = {}
+
+    def update(self, cause: str, config: Config) -> None:
+        self._cause, now = cause, self._clock.monotonic()
+        if cause:
+            self._since = self._since or utc_now().isoformat()
+            self._recovers_at = now + self._stable_seconds
+        if cause or self.notified:
+            self.start_every(_FAULT_CHECK_SECONDS, now, config)
+
+    def _send(self, config: Config) -> None:
+        alert = NodeAlert(key=self._key, node=config.label, config=config, topic=self._topic)
+        if cause := self._cause:
+            _log_errors(alert.report_failure(self.notified, cause=cause, since=self._since))
+        elif self._clock.monotonic() >= self._recovers_at:
+            self._since, self._stable_seconds = "", STABLE_AFTER.total_seconds()
+            _log_errors(alert.report_recovery(self.notified))
+
+
+def _log_errors(results: Results) -> None:
+    for recipient, error in results:
+        if error:
+            logger.warning("notification_put_off recipient=%s error=%s", recipient, error)
+
+
+class _ConnectionProbe(_BackgroundTask):
+    """Opens a new connection, and remembers why that failed."""
+
+    refusal = ""
+
+    def __init__(self) -> None:
+        super().__init__("probe", self._connect)
+
+    def _connect(self, _config: Config) -> None:
+        try:
+            with response_deadline():
+                connection.ensure_connection()
+        except Error as error:
+            cause = str(error).strip().partition("\n")[0] or repr(error)
+            if not self.refusal:
+                logger.error("connections_refused cause=%s", cause)
+            self.refusal = cause
+        else:
+            if self.refusal:
+                logger.info("connections_accepted")
+            self.refusal = ""

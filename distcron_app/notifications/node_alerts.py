@@ -29,23 +29,15 @@ type Results = Iterator[tuple[str, str]]
 
 
 class Audience(NamedTuple):
-    """The alert options that some schedules share, and the Unix time of their next run."""
+    """The alert options that some schedules share, and the Unix time of their next run.
+
+    A node's parent process keeps it as a JSON list, which after an upgrade in place it passes to a
+    process of the new release. The order of the fields must therefore stay.
+    """
 
     due_timestamp: float
     notify: str
     notify_on: str
-
-    def to_json(self) -> list[Any]:
-        """Return the JSON list that the node's parent process keeps.
-
-        After an upgrade in place, the parent passes it to a process of the new release.
-        """
-        return [self.due_timestamp, self.notify, self.notify_on]
-
-    @classmethod
-    def from_json(cls, values: Sequence[Any]) -> Audience:
-        due_timestamp, notify, notify_on = values
-        return cls(due_timestamp=due_timestamp, notify=notify, notify_on=notify_on)
 
 
 def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> list[Audience]:

@@ -312,7 +312,7 @@ def _report_audiences(config: Config, link: int | None) -> None:
     If the database is unavailable, the parent keeps the previous list.
     """
     with contextlib.suppress(DatabaseError, InterfaceError):
-        audiences = [each.to_json() for each in find_audiences(config.queues)]
+        audiences = find_audiences(config.queues)
         system.report_to_parent(link, audiences=audiences)
 
 

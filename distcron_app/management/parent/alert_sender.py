@@ -144,7 +144,7 @@ def send_from_project() -> int:
         failure = request["failure"]
         failed_at = datetime.fromisoformat(failure["since"]) if failure else None
         found = node_alerts.find_audiences(request["queues"], failed_at)
-        request["audiences"] = [each.to_json() for each in found]
+        request["audiences"] = found
         if failure and request["parent_id"]:
             _fail_restarts(request)
     _send(request, get_valid_config(), load_error="")
@@ -153,7 +153,7 @@ def send_from_project() -> int:
 
 def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
     log, failure = ParentLog(**request["log"]), request["failure"]
-    audiences = [node_alerts.Audience.from_json(each) for each in request["audiences"]]
+    audiences = [node_alerts.Audience(*each) for each in request["audiences"]]
     alert = node_alerts.NodeAlert(
         key=request["key"],
         node=log.node_name,

@@ -19,7 +19,7 @@ import uuid
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, timedelta, tzinfo
-from typing import Any, Literal, TypedDict, Unpack, get_args
+from typing import Any, Literal, Unpack, get_args
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
@@ -49,7 +49,7 @@ from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entrie
 # These are lazy because projects import this module in models.py, and so in every process.
 lazy from distcron_app.models import schedule_batches
 lazy from distcron_app.operations import actions
-lazy from distcron_app.operations.actor import Actor
+lazy from distcron_app.operations.actor import Authorship, identify
 lazy from distcron_app.parsing import datetimes, instants
 lazy from distcron_app.queries.scheduling import related_rows, schedule_lookup
 lazy from distcron_app.queries.scheduling.cron_preview import Preview, preview
@@ -80,16 +80,6 @@ Missed = Literal["from_now", "misfire", "latest", "all"]
 # Caches job names by the id() of a job reference, which may be unhashable. Each entry also holds
 # the reference, so that its id cannot be reused.
 type _JobNames = dict[int, tuple[JobReference, str]]
-
-# An alias, because the annotation of a field would complete its lazy import.
-type _User = AbstractBaseUser | None
-
-
-class _Author(TypedDict):
-    reason: str
-    actor: str
-    user: _User
-    via: Literal["code"]
 
 
 @dataclasses.dataclass(init=False, slots=True)
@@ -164,9 +154,8 @@ def apply(
         message = _('Expected a key prefix such as "digest-", got %s.')
         raise _error("remove_others", message % short_repr(remove_others))
     prefix = remove_others and _clean("remove_others", remove_others, as_text)
-    values = _author(reason, actor, user)
     with _errors_by_field():
-        author = Actor(values["actor"], user, values["via"], values["reason"])
+        author = identify(**_author(reason, actor, user))
     job_names: _JobNames = {}
     paused: dict[str, object] = {}
 
@@ -377,7 +366,7 @@ def _errors_by_field() -> Iterator[None]:
 def _save(
     key: str,
     options: Mapping[str, Any],
-    author: _Author,
+    author: Authorship,
     mode: Mode = "upsert",
     version: int | None = None,
 ) -> SaveResult:
@@ -459,7 +448,7 @@ def _timing(when: object, key: str) -> dict[str, Any]:
     return fields
 
 
-def _author(reason: str, actor: str, user: AbstractBaseUser | None) -> _Author:
+def _author(reason: str, actor: str, user: AbstractBaseUser | None) -> Authorship:
     name = actor or ("application" if user is None else str(user.get_username()))
     return {
         "reason": _clean("reason", reason, as_text),

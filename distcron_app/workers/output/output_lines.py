@@ -6,6 +6,7 @@ for the lines after the last one it has.
 
 import dataclasses
 import re
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 
 from distcron_app.workers.output.capture import TRUNCATION_MARKER
@@ -71,23 +72,14 @@ def read(
     case-insensitive substring.
     """
     rows = _NumberedLines(text, since)
-    selected: list[int] = []
-    has_earlier = False
-    for index in reversed(rows.matching(level, find)):
-        number = rows.number(index)
-        if before is not None and number >= before:
-            continue
-        if number < since:
-            break
-        if len(selected) == MAX_LINES:
-            has_earlier = True
-            break
-        selected.append(index)
-    lines = list(rows.lines(selected[::-1]))
+    matching = rows.matching(level, find)
+    start = bisect_left(matching, since, key=rows.number)
+    end = len(matching) if before is None else bisect_left(matching, before, key=rows.number)
+    lines = list(rows.lines(matching[start:end][-MAX_LINES:]))
     return OutputPage(
         lines=lines,
         total=rows.number(max(rows.texts)) if rows.texts else 0,
-        earlier=lines[0].number if has_earlier else None,
+        earlier=lines[0].number if end - start > MAX_LINES else None,
     )
 
 

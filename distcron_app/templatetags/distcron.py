@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 from urllib.parse import urlencode
-from zoneinfo import ZoneInfo
 
 from django import template
 from django.conf import settings
@@ -152,13 +151,12 @@ def timed_rows(context: template.Context, rows: Iterable[Any], zone: str) -> Saf
 @register.simple_tag(takes_context=True)
 def clock(context: template.Context) -> str:
     """Render the server clock, which distcron.js keeps ticking."""
-    tz = zone_or_default(_display_zone(context))
-    local = context["now"].astimezone(tz)
+    local = context["now"].astimezone(zone_or_default(_display_zone(context)))
     as_if_utc = local.replace(tzinfo=UTC).timestamp() * 1000
     return format_html(
         '<span class="dc-clock"><span data-dc-clock="{}"></span> {}</span>',
         round(as_if_utc),
-        _abbreviation(local, tz),
+        _abbreviation(local),
     )
 
 
@@ -500,7 +498,7 @@ def _format_local(
 ) -> str:
     local = at.astimezone(tz)
     of_day = f"{local:%H:%M:%S}".removesuffix(":00")
-    time = f"{of_day} {_abbreviation(local, tz)}"
+    time = f"{of_day} {_abbreviation(local)}"
     if not has_day:
         return time
     # By default, show the weekday only for future times. Allow a margin, because the page reads
@@ -510,9 +508,7 @@ def _format_local(
     return f"{format_day(local.date(), day + year)} {time}"
 
 
-def _abbreviation(local: datetime, tz: tzinfo) -> str:
+def _abbreviation(local: datetime) -> str:
     name = local.tzname() or ""
-    if name[:1] in "+-":
-        # Some zones, such as America/Sao_Paulo, have only an offset as their abbreviation.
-        return f"UTC{name}"
-    return name if isinstance(tz, ZoneInfo) or tz is UTC else f"{local:%z}"
+    # Some zones, such as America/Sao_Paulo, have only an offset as their abbreviation.
+    return f"UTC{name}" if name[:1] in "+-" else name

@@ -10,23 +10,12 @@ from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.tenants import has_tenant_permissions
 lazy from distcron_app.database import pending_migration
 lazy from distcron_app.forms import admin_filters
-lazy from distcron_app.forms.list_filters import ActiveFilter
 lazy from distcron_app.queries.cluster import nodes
 lazy from distcron_app.queries.monitoring import overview
 
 register = template.Library()
-
-
-@register.filter
-def with_folded_filters(changelist: Any) -> Any:
-    """Return the change list with its secondary filters under "More filters"."""
-    return admin_filters.with_folded_filters(changelist)
-
-
-@register.filter
-def active_filters(changelist: Any) -> list[ActiveFilter]:
-    """Return the search and the filters that narrow a change list."""
-    return admin_filters.active_filters(changelist)
+register.filter("with_folded_filters", lambda changes: admin_filters.with_folded_filters(changes))
+register.filter("active_filters", lambda changes: admin_filters.active_filters(changes))
 
 
 @register.simple_tag(takes_context=True)

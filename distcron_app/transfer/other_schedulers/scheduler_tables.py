@@ -60,46 +60,43 @@ def _table(name: str, /, **fields: models.Field[Any, Any]) -> Any:
     return type(name, (models.Model,), body)
 
 
-def _text() -> models.Field[Any, Any]:
-    return models.TextField(null=True)
-
-
-def _integer() -> models.Field[Any, Any]:
-    return models.IntegerField(null=True)
-
-
-def _datetime() -> models.Field[Any, Any]:
-    return models.DateTimeField(null=True)
+def _columns(kind: type[models.Field[Any, Any]], *names: str) -> dict[str, Any]:
+    return {name: kind(null=True) for name in names}
 
 
 _PeriodicTask = _table(
     "django_celery_beat_periodictask",
-    **{name: _text() for name in ("name", "task", "args", "kwargs", "queue", "description")},
-    **{f"{name}_id": _integer() for name in ("interval", "crontab", "solar", "clocked")},
-    **{name: _datetime() for name in ("expires", "start_time", "last_run_at", "date_changed")},
-    **{name: _text() for name in ("exchange", "routing_key", "headers")},
-    **{name: _integer() for name in ("expire_seconds", "priority", "total_run_count")},
+    **_columns(models.TextField, "name", "task", "args", "kwargs", "queue", "description"),
+    **_columns(models.IntegerField, "interval_id", "crontab_id", "solar_id", "clocked_id"),
+    **_columns(models.DateTimeField, "expires", "start_time", "last_run_at", "date_changed"),
+    **_columns(models.TextField, "exchange", "routing_key", "headers"),
+    **_columns(models.IntegerField, "expire_seconds", "priority", "total_run_count"),
     one_off=models.BooleanField(),
     enabled=models.BooleanField(),
 )
-_Interval = _table("django_celery_beat_intervalschedule", every=_integer(), period=_text())
+_Interval = _table(
+    "django_celery_beat_intervalschedule",
+    every=models.IntegerField(null=True),
+    period=models.TextField(null=True),
+)
 _Crontab = _table(
     "django_celery_beat_crontabschedule",
-    **{name: _text() for name in (*CRONTAB_FIELDS, "timezone")},
+    **_columns(models.TextField, *CRONTAB_FIELDS, "timezone"),
 )
-_Clocked = _table("django_celery_beat_clockedschedule", clocked_time=_datetime())
+_Clocked = _table(
+    "django_celery_beat_clockedschedule", clocked_time=models.DateTimeField(null=True)
+)
 _Changes = _table(
     "django_celery_beat_periodictasks",
     ident=models.SmallIntegerField(primary_key=True),
-    last_update=_datetime(),
+    last_update=models.DateTimeField(null=True),
 )
 _QSchedule = _table(
     "django_q_schedule",
-    **{name: _text() for name in ("name", "func", "hook", "args", "kwargs", "cron")},
-    **{name: _text() for name in ("schedule_type", "task", "cluster", "intended_date_kwarg")},
-    minutes=_integer(),
-    repeats=_integer(),
-    next_run=_datetime(),
+    **_columns(models.TextField, "name", "func", "hook", "args", "kwargs", "cron"),
+    **_columns(models.TextField, "schedule_type", "task", "cluster", "intended_date_kwarg"),
+    **_columns(models.IntegerField, "minutes", "repeats"),
+    next_run=models.DateTimeField(null=True),
 )
 
 

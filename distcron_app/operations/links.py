@@ -107,25 +107,19 @@ def _write(plan: LinkPlan, edits: Mapping[Link, Link]) -> None:
 
 def _drafts(plan: LinkPlan, author: Actor) -> Iterator[audit.Draft]:
     """Yield audit entries: all links of each changed parent, and the changes of each follower."""
-    old, new = _outgoing(plan.stored), _outgoing(plan.final)
-    for key in sorted({link.parent for link in plan.changed}):
-        before, after = {"links": old[key]}, {"links": new[key]}
-        yield author.draft("change", plan.schedules[key], before=before, after=after)
-    old, new = _incoming(plan.removed), _incoming(plan.added)
-    for key in sorted({link.follower for link in plan.changed}):
-        before, after = {"after": old[key]}, {"after": new[key]}
-        yield author.draft("change", plan.schedules[key], before=before, after=after)
+    for end, field, template, sides in (
+        ("parent", "links", "{event} → {follower}", (plan.stored, plan.final)),
+        ("follower", "after", "{parent} {event}", (plan.removed, plan.added)),
+    ):
+        old, new = (_texts(links, end, template) for links in sides)
+        for key in sorted({getattr(link, end) for link in plan.changed}):
+            before, after = {field: old[key]}, {field: new[key]}
+            yield author.draft("change", plan.schedules[key], before=before, after=after)
 
 
-def _outgoing(links: Iterable[Link]) -> dict[str, list[str]]:
+def _texts(links: Iterable[Link], end: str, template: str) -> dict[str, list[str]]:
+    """Describe the links, grouped by the key at their ``end``."""
     texts = defaultdict(list)
     for link in sorted(links):
-        texts[link.parent].append(f"{link.event} → {link.follower}")
-    return texts
-
-
-def _incoming(links: Iterable[Link]) -> dict[str, list[str]]:
-    texts = defaultdict(list)
-    for link in links:
-        texts[link.follower].append(f"{link.parent} {link.event}")
+        texts[getattr(link, end)].append(template.format(**link._asdict()))
     return texts

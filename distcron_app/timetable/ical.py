@@ -62,9 +62,7 @@ class _Parsed(NamedTuple):
     component: Any
 
 
-def read_ical(
-    text: str, *, timezone: str = "UTC", until: date = UNTIL, as_written: bool = False
-) -> Listing:
+def read_ical(text: str, *, timezone: str = "UTC", as_written: bool = False) -> Listing:
     """Return the events of an iCalendar file as ranges of days.
 
     An event with times covers each day that it touches in ``timezone``. With ``as_written``, its
@@ -72,7 +70,7 @@ def read_ical(
     line at fault.
     """
     source, home = split_source(text), zone(timezone)
-    _check_expansion(source.events, until)
+    _check_expansion(source.events)
     parser = _EventParser(source, home)
     events = [parser.parse(block) for block in source.events]
     has_categories = len({_category(each.component) for each in events}) <= _MAX_CATEGORIES
@@ -84,7 +82,7 @@ def read_ical(
         return at.astimezone(parser.zone_of() if as_written else home).date()
 
     for series in _series(events):
-        occurrences = _expand(series, day_of, until)
+        occurrences = _expand(series, day_of)
         if occurrences:
             left_out -= sum(not _is_cancelled(each.component) for each in series)
         for occurrence, first, last in occurrences:
@@ -99,7 +97,7 @@ def read_ical(
             _("Events left out as cancelled, superseded or without dates: %d.") % left_out
         )
     if any("RRULE" in each.component for each in events):
-        listing.notes.append(_("Recurring events are expanded up to %s.") % until)
+        listing.notes.append(_("Recurring events are expanded up to %s.") % UNTIL)
     return listing
 
 
@@ -226,13 +224,13 @@ def _series(events: list[_Parsed]) -> Iterator[list[_Parsed]]:
 
 
 def _expand(
-    series: list[_Parsed], day_of: Callable[[datetime], date], until: date
+    series: list[_Parsed], day_of: Callable[[datetime], date]
 ) -> list[tuple[Any, date, date]]:
     calendar = icalendar.Calendar()
     for event in series:
         calendar.add_component(event.component)
     repeats = any("RRULE" in event.component for event in series)
-    end = until + timedelta(days=1) if repeats else date(LAST_YEAR + 1, 1, 1)
+    end = UNTIL + timedelta(days=1) if repeats else date(LAST_YEAR + 1, 1, 1)
     try:
         found = recurring_ical_events.of(calendar).between(date(FIRST_YEAR, 1, 1), end)
         return [(each, *_days(each, day_of)) for each in found if not _is_cancelled(each)]
@@ -315,7 +313,7 @@ def _value(line: SourceLine) -> str:
     return line.value
 
 
-def _check_expansion(events: Iterable[Block], horizon: date) -> None:
+def _check_expansion(events: Iterable[Block]) -> None:
     """Raise TimetableError if a rule is invalid or the events expand beyond the limits.
 
     dateutil searches until the year 9999 for the next match of a rule and cannot be interrupted.
@@ -333,7 +331,7 @@ def _check_expansion(events: Iterable[Block], horizon: date) -> None:
                 line.refuse(_("EXRULE is not supported. List the dates in EXDATE."))
             elif line.name == "RRULE":
                 budget.spend(line, rules=1)
-                _check_rule(line, start, horizon, budget)
+                _check_rule(line, start, budget)
             else:
                 budget.spend(line, dates=line.value.count(",") + 1)
 
@@ -367,7 +365,7 @@ class _Budget:
             line.refuse(_("the file has too many recurrence rules to expand. Split it."))
 
 
-def _check_rule(line: SourceLine, start: date, horizon: date, budget: _Budget) -> None:
+def _check_rule(line: SourceLine, start: date, budget: _Budget) -> None:
     parts = dict(part.partition("=")[::2] for part in line.value.split(";") if part)
     times = "".join(parts.get(name, "") for name in ("BYHOUR", "BYMINUTE", "BYSECOND"))
     if parts.get("FREQ") in ("HOURLY", "MINUTELY", "SECONDLY") or "," in times:
@@ -377,7 +375,7 @@ def _check_rule(line: SourceLine, start: date, horizon: date, budget: _Budget) -
         line.refuse(_("the recurrence rule is too complex. Split it into several events."))
     day_cost = _DAY_COST.get(parts.get("FREQ", ""), 1) * (1 + positions)
     try:
-        found = _search(parts, start, horizon)
+        found = _search(parts, start)
     except ValueError, TypeError, LookupError, OverflowError:
         line.refuse(_("the recurrence rule is not valid. Check it against RFC 5545."))
     if found is None:
@@ -386,17 +384,16 @@ def _check_rule(line: SourceLine, start: date, horizon: date, budget: _Budget) -
     budget.spend(line, dates=max(dates - 1, 0), cost=days * day_cost)
 
 
-def _search(parts: dict[str, str], start: date, horizon: date) -> tuple[int, int] | None:
-    """Expand a recurrence rule up to ``horizon``, to measure what that costs.
+def _search(parts: dict[str, str], start: date) -> tuple[int, int] | None:
+    """Expand a recurrence rule up to its end or ``UNTIL``, to measure what that costs.
 
     Return the number of matches and of days searched, or None if the rule runs out of matches
-    before it reaches its COUNT or the horizon.
+    before it reaches its COUNT or that day.
     """
     count = min(int(parts.get("COUNT", MAX_DATES + 1)), MAX_DATES + 1)
     if count < 1 or not 1 <= int(parts.get("INTERVAL", 1)) <= 1000:
         raise ValueError(parts)
-    if "UNTIL" in parts:
-        horizon = min(horizon, date.fromisoformat(parts["UNTIL"][:8]))
+    horizon = min(UNTIL, date.fromisoformat(parts["UNTIL"][:8])) if "UNTIL" in parts else UNTIL
     endless = ";".join(f"{name}={parts[name]}" for name in parts.keys() - {"COUNT", "UNTIL"})
     first = datetime.combine(start + _SHIFT, time.min)
     for seen, at in enumerate(rrulestr(endless, dtstart=first)):

@@ -132,9 +132,9 @@ class TestIcal:
     def test_rules_of_years_and_weeks(self, start: str, rule: str, expected: list[str]) -> None:
         assert [first for first, _last in days(f"DTSTART:{start}", f"RRULE:{rule}")] == expected
 
-    def test_endless_rule_continues_until_the_requested_day(self) -> None:
-        found = days("DTSTART:20261225", "RRULE:FREQ=YEARLY", until=day("2029-12-24"))
-        assert [first for first, _last in found] == ["2026-12-25", "2027-12-25", "2028-12-25"]
+    def test_endless_rule_continues_until_2049(self) -> None:
+        found = days("DTSTART:20471231", "RRULE:FREQ=YEARLY")
+        assert [first for first, _last in found] == ["2047-12-31", "2048-12-31", "2049-12-31"]
 
     def test_excluded_dates_are_omitted_and_counted(self) -> None:
         found = days(
@@ -308,9 +308,7 @@ def test_any_event_gives_days_or_an_error_with_a_line():
         cut = pick.randrange(30, len(text) - 20)
         text = text[:cut] + pick.choice(["", "", "", *'9;:,"T/-']) + text[cut:]
         try:
-            is_right = all(
-                a <= b for a, b, _name in read_ical(text, until=day("2028-01-01")).events
-            )
+            is_right = all(a <= b for a, b, _name in read_ical(text).events)
         except TimetableError as error:
             is_right = error.position is not None
         assert is_right, text

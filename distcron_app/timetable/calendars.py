@@ -158,10 +158,6 @@ class Excluding(Timetable):
             return max(near)
         return next((self._occurrences_on(one)[-1] for one in self._days(day - 2 * _DAY, -1)), None)
 
-    def count(self, start: datetime, end: datetime) -> int:
-        """Count the occurrences in (start, end] by enumerating them."""
-        return sum(1 for _instant in self.between(start, end))
-
     def _days(self, day: date, sign: int) -> Iterator[date]:
         """Yield the days with occurrences after ``day`` if ``sign`` is 1, or before it if -1."""
         return (found for found in self._candidates(day, sign) if self._occurrences_on(found))

@@ -41,9 +41,9 @@ class Timetable(abc.ABC):
     def previous_before(self, before: datetime) -> datetime | None:
         """Return the last occurrence strictly before ``before``, or None."""
 
-    @abc.abstractmethod
     def count(self, start: datetime, end: datetime) -> int:
-        """Count the occurrences in (start, end]."""
+        """Count the occurrences in (start, end], by enumerating them unless overridden."""
+        return sum(1 for _at in self.between(start, end))
 
     def between(
         self, start: datetime, end: datetime, *, limit: int | None = None
@@ -178,9 +178,6 @@ class Once(Timetable):
         at = as_utc(self.at)
         return at if at < as_utc(before) else None
 
-    def count(self, start: datetime, end: datetime) -> int:
-        return int(as_utc(start) < as_utc(self.at) <= as_utc(end))
-
 
 @dataclass(frozen=True, slots=True)
 class Never(Timetable):
@@ -191,9 +188,6 @@ class Never(Timetable):
 
     def previous_before(self, before: datetime) -> datetime | None:
         return None
-
-    def count(self, start: datetime, end: datetime) -> int:
-        return 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -212,7 +212,8 @@ def routes():
 def events():
     for _name, reporter in inspect.getmembers(console, inspect.isclass):
         yield from (f"event {name[4:]}" for name in dir(reporter) if name.startswith("_on_"))
-    yield from (f"event {name}" for name in event_text._MESSAGES | event_text._SCHEDULE_MESSAGES)
+    for table in event_text._MESSAGES, event_text._FIELD_MESSAGES, event_text._SCHEDULE_MESSAGES:
+        yield from (f"event {name}" for name in table)
 
 
 def identifiers():

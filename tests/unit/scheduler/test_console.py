@@ -22,7 +22,7 @@ from tests.messages import assert_mentions
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)
 EVENTS = [name.removeprefix("_on_") for name in dir(EventFormatter) if name.startswith("_on_")]
-EVENTS += [*event_text._MESSAGES, *event_text._SCHEDULE_MESSAGES]
+EVENTS += [*event_text._MESSAGES, *event_text._FIELD_MESSAGES, *event_text._SCHEDULE_MESSAGES]
 FIELDS = {
     **dict.fromkeys(("run", "attempt", "count", "running", "pid", "seconds"), 2),
     **dict.fromkeys(("schedule", "node", "level", "reason", "by", "cause", "error"), "a\nb"),

@@ -94,6 +94,9 @@ def _node(only: str | Collection[str] | None, *, raise_errors: bool) -> Iterator
 class SilentLog(EventLog):
     """Discards every event."""
 
+    def each(self, event: str, items: object, fields: object) -> None:
+        return
+
 
 class _InlineNode:
     """A node that serves every queue and executes one run at a time, so it needs no locks."""

@@ -5,9 +5,9 @@ database needs to store it. These functions must be called in a transaction, bec
 large batch into several statements.
 """
 
+import itertools
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from datetime import datetime
 from operator import attrgetter
 from typing import Any
 
@@ -16,7 +16,6 @@ from django.db.models import JSONField, Lookup, Model
 from django.db.models.expressions import RawSQL
 
 from distcron_app.database.connection import connection, db_alias
-from distcron_app.database.instants import InstantField
 
 Row = Sequence[Any]
 
@@ -28,7 +27,6 @@ MAX_PARAMETERS = 30_000
 # The maximum amount of text in a statement: at most 4 MB once it is encoded and escaped. MariaDB's
 # default max_allowed_packet is 16 MB.
 MAX_CHARACTERS = 1_000_000
-_INSTANT = InstantField()
 
 
 def batches[T](items: Iterable[T], size: Callable[[T], int] = lambda item: 0) -> Iterator[list[T]]:
@@ -70,47 +68,32 @@ class InIds(Lookup):  # type: ignore[type-arg]
         return f"{column} {test % self.rhs}", tuple(params)
 
 
-def instant_reader() -> Callable[[datetime | None], Any]:
-    """Return a function that converts what a cursor reads from an ``InstantField`` to UTC."""
-    database = connections[db_alias()]
-    return lambda value: _INSTANT.from_db_value(value, None, database)
-
-
-def row_reader(model: type[Model], names: Sequence[str]) -> Callable[[Row], list[Any]]:
-    """Return a function that converts a cursor's values of these fields, as the ORM would."""
-    database = connections[db_alias()]
-    steps = []
-    for index, field in enumerate(_fields(model, names)):
-        column = field.cached_col
-        converters = database.ops.get_db_converters(column) + column.get_db_converters(database)
-        steps += [(index, convert, column) for convert in converters]
-
-    def read(row: Row) -> list[Any]:
-        values = list(row)
-        for index, convert, column in steps:
-            values[index] = convert(values[index], column, database)
-        return values
-
-    return read
-
-
 def lock_rows(
-    model: type[Model], columns: Iterable[str], ids: Iterable[int], *, skip_locked: bool = False
-) -> list[Row]:
-    """Lock rows in primary key order, and return their raw values.
+    model: type[Model], columns: Sequence[str], ids: Iterable[int], *, skip_locked: bool = False
+) -> list[list[Any]]:
+    """Lock rows in primary key order, and return their values.
 
-    ``columns`` are SQL expressions. The values are not converted by the model's fields.
+    Each of ``columns`` is an SQL expression, or a field that is converted as by the ORM.
     """
-    features = connection.features
-    lock = "FOR UPDATE" if features.has_select_for_update else ""
-    if skip_locked and features.has_select_for_update_skip_locked:
+    database = connections[db_alias()]
+    fields = {each.column: each for each in model._meta.concrete_fields}
+    selected, steps = list(columns), []
+    for index, field in enumerate(map(fields.get, columns)):
+        if field is not None:
+            selected[index], column = database.ops.quote_name(columns[index]), field.cached_col
+            converters = database.ops.get_db_converters(column) + column.get_db_converters(database)
+            steps += [(index, convert, column) for convert in converters]
+    lock = "FOR UPDATE" if database.features.has_select_for_update else ""
+    if skip_locked and database.features.has_select_for_update_skip_locked:
         lock += " SKIP LOCKED"
-    select = f"SELECT {', '.join(columns)} FROM {_by_primary_key(model)}"  # noqa: S608
-    rows: list[Row] = []
-    with connection.cursor() as cursor:
+    select = f"SELECT {', '.join(selected)} FROM {_by_primary_key(model)}"  # noqa: S608
+    rows: list[list[Any]] = []
+    with database.cursor() as cursor:
         for batch in batches(sorted(ids)):
             cursor.execute(f"{select} WHERE id IN ({id_list(batch)}) ORDER BY id {lock}")
-            rows += cursor.fetchall()
+            rows += map(list, cursor.fetchall())
+    for row, (index, convert, column) in itertools.product(rows, steps):
+        row[index] = convert(row[index], column, database)
     return rows
 
 

@@ -42,17 +42,12 @@ type Messages = Iterator[bytes | None]
 _is_muted = ContextVar("distcron_wakeups_muted", default=False)
 
 
-@contextlib.contextmanager
-def muted() -> Iterator[None]:
+def muted() -> contextlib.AbstractContextManager[object]:
     """Send no wake-ups to other hosts within the block. Nodes on this host are still woken.
 
     This is for a caller that knows of no node to wake.
     """
-    token = _is_muted.set(True)
-    try:
-        yield
-    finally:
-        _is_muted.reset(token)
+    return _is_muted.set(True)
 
 
 def uses_postgresql(config: Config) -> bool:

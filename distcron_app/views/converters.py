@@ -48,13 +48,10 @@ class UnknownPath(StringConverter):
 
 
 def _is_project_route(rest: str) -> bool:
-    token = _is_probing.set(True)
-    try:
+    with _is_probing.set(True):
         for root in ("/api/", f"/{translation.get_language()}/api/"):
             match = is_valid_path(f"{root}locks")
             if match and "distcron" in match.app_names:
                 # Also try the path with a trailing slash, to which APPEND_SLASH would redirect.
                 return bool(is_valid_path(root + rest) or is_valid_path(f"{root}{rest}/"))
         return False
-    finally:
-        _is_probing.reset(token)

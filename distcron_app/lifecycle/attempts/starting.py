@@ -6,7 +6,7 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
-from distcron_app.database.bulk import inline_ids, instant_reader, update_rows
+from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import database_now
@@ -57,27 +57,20 @@ def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = 
     """
     if not runs:
         return set()
-    retry_ids = {run.run_id for run in runs if run.attempt}
-    if not retry_ids:
-        return start_batch(runs, node_id, new_token)
+    write = start_postgres if connection.vendor == "postgresql" else _start_portable
     with atomic():
-        started = start_batch(runs, node_id, new_token)
-        # Clear the earlier attempt's output, which is kept in its Attempt row.
-        RunOutput.objects.filter(run__in=inline_ids(started & retry_ids)).delete()
+        started = write(runs, node_id, new_token)
+        if retry_ids := {run.run_id for run in runs if run.attempt} & started:
+            # Clear the earlier attempt's output, which is kept in its Attempt row.
+            RunOutput.objects.filter(run__in=inline_ids(retry_ids)).delete()
     return started
 
 
-def start_batch(
-    runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None = None
-) -> set[int]:
-    if connection.vendor == "postgresql":
-        with atomic(), connection.cursor() as cursor:
-            force_index_scan(cursor, len(runs))
-            parameters = start_parameters(runs, node_id, new_token)
-            cursor.execute(f"{START_UPDATE} RETURNING r.id", parameters)
-            return {run_id for (run_id,) in cursor.fetchall()}
-    with atomic():
-        return _start_portable(runs, node_id, new_token)
+def start_postgres(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None) -> set[int]:
+    with connection.cursor() as cursor:
+        force_index_scan(cursor, len(runs))
+        cursor.execute(f"{START_UPDATE} RETURNING r.id", start_parameters(runs, node_id, new_token))
+        return {run_id for (run_id,) in cursor.fetchall()}
 
 
 def start_parameters(
@@ -103,9 +96,9 @@ def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | 
     if not _leased(node_id).rows():
         return set()
     owned = lock_owned_rows(tokens_of(runs), ["claimed"], columns=["attempt", "first_started_at"])
-    now, as_utc = database_now(), instant_reader()
+    now = database_now()
     rows = {
-        pk: ("running", node_id, attempt + 1, now, as_utc(first_started_at) or now, None, None)
+        pk: ("running", node_id, attempt + 1, now, first_started_at or now, None, None)
         for pk, (attempt, first_started_at) in owned.items()
     }
     update_rows(Run, _START_FIELDS, rows)

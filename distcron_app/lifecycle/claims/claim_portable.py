@@ -11,17 +11,11 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from django.db import connections
+
 from distcron_app.conf import current_environment
-from distcron_app.database.bulk import (
-    batches,
-    id_list,
-    insert_rows,
-    instant_reader,
-    lock_rows,
-    row_reader,
-    update_rows,
-)
-from distcron_app.database.connection import connection
+from distcron_app.database.bulk import batches, id_list, insert_rows, lock_rows, update_rows
+from distcron_app.database.connection import connection, db_alias
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
 from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.nodes import claim_time
@@ -128,20 +122,16 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
     """
     by_id = {decision.schedule_id: decision for decision in decisions}
     columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *SNAPSHOT_COLUMNS, *OVERLAP_FIELDS)
-    selected = (
-        definition_digest_sql(connection.vendor, Schedule._meta.db_table),
-        *map(connection.ops.quote_name, columns),
-    )
-    claims, as_utc = {}, instant_reader()
-    read_snapshot = row_reader(Schedule, SNAPSHOT_COLUMNS)
-    for row in lock_rows(Schedule, selected, by_id, skip_locked=True):
+    digest_sql = definition_digest_sql(connection.vendor, Schedule._meta.db_table)
+    claims = {}
+    for row in lock_rows(Schedule, (digest_sql, *columns), by_id, skip_locked=True):
         digest, state, version, next_run_at, *row = row
         fencing_token, runs_planned, max_runs, state_reason, *row = row
-        schedule = ScheduleSnapshot._make(read_snapshot(row[: len(SNAPSHOT_COLUMNS)]))
+        schedule = ScheduleSnapshot._make(row[: len(SNAPSHOT_COLUMNS)])
         pk = schedule.schedule_id
         decision = by_id[pk]
         seen = (Schedule.State.ACTIVE, decision.version, decision.seen_next_run_at)
-        if (state, version, as_utc(next_run_at)) == seen and decision.digest in (None, digest):
+        if (state, version, next_run_at) == seen and decision.digest in (None, digest):
             claims[pk] = _Claim(
                 decision=decision,
                 schedule=schedule,
@@ -311,9 +301,10 @@ def insert_occurrences(runs: Iterable[NewRun]) -> dict[int, NewRun]:
 
 
 def _run_ids(occurrences: Iterable[_Occurrence]) -> dict[_Occurrence, int]:
-    field, as_utc = Run._meta.get_field("scheduled_at"), instant_reader()
+    field: Any = Run._meta.get_field("scheduled_at")
     found: dict[_Occurrence, int] = {}
-    with connection.cursor() as cursor:
+    database = connections[db_alias()]
+    with database.cursor() as cursor:
         for batch in batches(occurrences):
             by_time: dict[datetime, list[int]] = {}
             for schedule_id, at in batch:
@@ -323,8 +314,8 @@ def _run_ids(occurrences: Iterable[_Occurrence]) -> dict[_Occurrence, int]:
             )
             cursor.execute(
                 f"SELECT id, schedule_id, scheduled_at FROM distcron_run WHERE {condition}",  # noqa: S608
-                [field.get_db_prep_value(at, connection) for at in by_time],
+                [field.get_db_prep_value(at, database) for at in by_time],
             )
             for pk, schedule_id, at in cursor.fetchall():
-                found[schedule_id, as_utc(at)] = pk
+                found[schedule_id, field.from_db_value(at, None, database)] = pk
     return found

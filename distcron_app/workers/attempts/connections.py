@@ -49,20 +49,7 @@ _has_jobs = threading.Event()
 _inherited: list[BaseDatabaseWrapper] = []
 
 
-class _Opened(threading.local):
-    """A per-thread flag that is true if the thread may have a database connection.
-
-    The flag lets most runs skip checking each alias, which takes as long as a short job.
-    """
-
-    maybe = True
-
-
-_opened = _Opened()
-
-
 def _note_connection(connection: BaseDatabaseWrapper, **_kwargs: Any) -> None:
-    _opened.maybe = True
     _users[connection] = current_context()
     _track(connection)
 
@@ -91,7 +78,6 @@ def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
         connection.get_new_connection = functools.partial(_connect_when_allowed, connection)
         if idle_seconds:
             ConnectionHooks(connection, idle, _connect_when_allowed).install()
-        _opened.maybe = True
         return connection
 
     connections.create_connection = lambda alias: add_hooks(create_connection(alias))  # type: ignore[method-assign]
@@ -140,8 +126,6 @@ def prepare_connections() -> set[str]:
     if is_separate():
         _check_pool(connections["default"])
     outer: set[str] = set()
-    if not _opened.maybe:
-        return outer
     for connection in connections.all(initialized_only=True):
         if connection.in_atomic_block:
             outer.add(connection.alias)
@@ -158,15 +142,9 @@ def clean_up_connections(outer_transactions: set[str]) -> None:
     are released too.
     """
     release_connections()
-    if not _opened.maybe:
-        return
-    _opened.maybe = False
     for connection in connections.all(initialized_only=True):
         is_closed = connection.connection is None and not connection.in_atomic_block
-        if is_closed and hooks_of(connection) is None:
-            continue
-        _opened.maybe = True
-        if connection.alias in outer_transactions:
+        if (is_closed and hooks_of(connection) is None) or connection.alias in outer_transactions:
             continue
         try:
             _clean_up(connection)

@@ -23,10 +23,9 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.context import LEASE_LOST, JobContext
 from distcron_app.jobs.threads import before_stray_process, is_in_project_code
 from distcron_app.platforms import native, signals_named
-from distcron_app.runtime.lazy import resolve
 from distcron_app.workers import worker_signals
 from distcron_app.workers.attempts import stop_signal
-from distcron_app.workers.attempts.runner import TRANSACTIONAL, Assignment, Outcome
+from distcron_app.workers.attempts.runner import Assignment, Outcome
 from distcron_app.workers.fork_safety import forking
 from distcron_app.workers.fork_safety.forking import join_threads
 from distcron_app.workers.job_side.worker import Worker
@@ -74,9 +73,7 @@ class DedicatedWorker(Worker):
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
         self._has_stray_code = any(map(is_in_project_code, self._new_threads()))
         self._report_taken(assignment.run_id)
-        if assignment.timeout_seconds is not None:
-            # Send from this thread, because a job that holds the GIL would block the sender thread.
-            self._events.send(["began", assignment.run_id, self._clock.monotonic()])
+        self._start_timeout(assignment)
         outcome = self._execute(assignment)
         signal.alarm(0)
         is_clean = not (assignment.own_process or self._was_terminated or self._signalled_run)
@@ -164,11 +161,6 @@ class DedicatedWorker(Worker):
     def _current_run(self) -> int | None:
         return next(iter(list(self._contexts)), None)
 
-    def _cancel_statements(self) -> None:
-        # Cancel only in job code. Outside it, the statement may be a transactional run's commit.
-        if any(context.is_in_job for context in list(self._contexts.values())):
-            self._statements.cancel_once()
-
     def _repeat_sigterm(self) -> None:
         """Interrupt the main thread until it has handled SIGTERM.
 
@@ -232,10 +224,6 @@ class FreshWorker(DedicatedWorker):
 
     def _run_one(self, assignment: Assignment) -> bool:
         context = self._contexts[assignment.run_id]
-        if assignment.delivery == TRANSACTIONAL:
-            # Import the transaction code now, so that the import does not count towards the
-            # timeout.
-            resolve(self._options.transact)
         super()._run_one(assignment)
         self._events.send(["final_output", final_output(context)])
         return False

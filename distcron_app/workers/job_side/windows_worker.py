@@ -9,8 +9,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.jobs.context import JobContext
 from distcron_app.platforms import windows
-from distcron_app.runtime.lazy import resolve
-from distcron_app.workers.attempts.runner import TRANSACTIONAL, Assignment
+from distcron_app.workers.attempts.runner import Assignment
 from distcron_app.workers.fork_safety.forking import join_threads
 from distcron_app.workers.job_side.dedicated import final_output
 from distcron_app.workers.job_side.worker import Worker
@@ -37,17 +36,12 @@ class WindowsWorker(Worker):
             self._run(assignment, self._contexts[assignment.run_id])
 
     def _run(self, assignment: Assignment, context: JobContext) -> None:
-        if assignment.delivery == TRANSACTIONAL:
-            # Import the transaction code now, so that the import does not count towards the
-            # timeout.
-            resolve(self._options.transact)
         signal.signal(signal.SIGINT, lambda *_signal: self._stop_job(context))
         handle = int(os.environ.pop(INTERRUPT_VARIABLE))
         # Also cancel the running statement: until the database driver returns, the signal handler
         # cannot run.
-        windows.Interrupt.listen(handle, then=lambda: self._cancel_statements(context))
-        if assignment.timeout_seconds is not None:
-            self._events.send(["began", assignment.run_id, self._clock.monotonic()])
+        windows.Interrupt.listen(handle, then=self._cancel_statements)
+        self._start_timeout(assignment)
         outcome = self._execute(assignment)
         if outcome.state == "succeeded":
             join_threads()
@@ -60,10 +54,5 @@ class WindowsWorker(Worker):
     def _stop_job(self, context: JobContext) -> None:
         if not self._was_stopped:
             self._was_stopped = True
-            self._cancel_statements(context)
+            self._cancel_statements()
             context.terminate("an interrupt")
-
-    def _cancel_statements(self, context: JobContext) -> None:
-        # Cancel only in job code. Outside it, the statement may be a transactional run's commit.
-        if context.is_in_job:
-            self._statements.cancel_once()

@@ -21,12 +21,13 @@ from distcron_app.database.cancellation import StatementCanceller, StatementEven
 from distcron_app.database.failover import retire_connections
 from distcron_app.database.sqlite_turns import take_turns_in_worker
 from distcron_app.jobs.context import JobContext, current_context
+from distcron_app.runtime.lazy import resolve
 from distcron_app.workers import worker_signals
 from distcron_app.workers.attempts import stop_signal
 from distcron_app.workers.attempts.connections import reuse_connections
 from distcron_app.workers.attempts.environment import save_startup_context
 from distcron_app.workers.attempts.error_text import with_hint
-from distcron_app.workers.attempts.runner import Assignment, Outcome, execute
+from distcron_app.workers.attempts.runner import TRANSACTIONAL, Assignment, Outcome, execute
 from distcron_app.workers.events import describe_fault
 from distcron_app.workers.fork_safety import forking
 from distcron_app.workers.ipc import EventSender, FrameReader
@@ -189,6 +190,18 @@ class Worker(abc.ABC):
     def _report_taken(self, run_id: int) -> None:
         """Tell the node that a job is about to begin. After a crash, it repeats all other runs."""
         self._events.send_first(["taken", run_id])
+
+    def _start_timeout(self, assignment: Assignment) -> None:
+        if assignment.delivery == TRANSACTIONAL:
+            resolve(self._options.transact)  # The import must not count towards the timeout.
+        if assignment.timeout_seconds is not None:
+            # Send from this thread, because a job that holds the GIL would block the sender thread.
+            self._events.send(["began", assignment.run_id, self._clock.monotonic()])
+
+    def _cancel_statements(self) -> None:
+        # Cancel only in job code. Outside it, the statement may be a transactional run's commit.
+        if any(context.is_in_job for context in list(self._contexts.values())):
+            self._statements.cancel_once()
 
     def _execute(self, assignment: Assignment) -> Outcome:
         context = self._contexts[assignment.run_id]

@@ -389,12 +389,8 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
                 storing = _stored_once(buffer, _descriptors, line, record.message)
             elif line:
                 _append(buffer, line)
-        token = _in_log_handler.set(True)
-        try:
-            with storing:
-                call_handlers(logger, record)
-        finally:
-            _in_log_handler.reset(token)
+        with _in_log_handler.set(True), storing:
+            call_handlers(logger, record)
 
     return capture_and_call
 

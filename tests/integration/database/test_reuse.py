@@ -92,7 +92,6 @@ def start(monkeypatch):
 
     with contextlib.ExitStack() as stack:
         yield start
-    job_connections._opened.maybe = True  # the test's connection is still open
 
 
 POOL = {"pool": {"min_size": 1, "max_size": 1, "name": "reuse-pool"}}

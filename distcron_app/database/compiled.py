@@ -65,7 +65,7 @@ class Compiled[Rows: QuerySet[Any, Any]]:
         self,
         limit: int | None = None,
         *,
-        ids: Collection[int] | None = None,
+        ids: Collection[int] = (),
         unlocked: Sequence[type[Model]] = (),
         **values: Any,
     ) -> list[tuple[Any, ...]]:
@@ -78,8 +78,7 @@ class Compiled[Rows: QuerySet[Any, Any]]:
             return []
         _compiler, sql, params = self._statement
         connection = connections[self._queryset.db]
-        if ids is not None:
-            sql = sql.replace(_IDS, id_list(ids or [0]))  # No row has that id.
+        sql = sql.replace(_IDS, id_list(ids or [0]))  # No row has that id.
         if limit is not None:
             sql = f"{sql} {connection.ops.limit_offset_sql(0, limit)}"
         if unlocked:

@@ -152,4 +152,4 @@ def record_timeout_exceeded(tokens: Tokens) -> None:
 
 
 def _lock_running(run_ids: Iterable[int], tokens: Tokens) -> list[int]:
-    return lock_owned({pk: tokens[pk] for pk in run_ids if pk in tokens}, [Run.State.RUNNING])
+    return list(lock_owned({pk: tokens[pk] for pk in run_ids if pk in tokens}, ["running"]))

@@ -2,11 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
-from django.db.models import QuerySet
-
 from distcron_app.database.bulk import Row, lock_rows
-from distcron_app.database.connection import connection
-from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
 
@@ -24,24 +20,13 @@ def tokens_of(runs: Iterable[ClaimedRun | Finished]) -> dict[int, tuple[int, str
     return {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
 
 
-def lock_owned(tokens: Mapping[int, tuple[int, str]], states: list[str]) -> list[int]:
-    """Lock the runs that are in one of ``states`` and still owned, and return their ids.
+def lock_owned(
+    tokens: Mapping[int, tuple[int, str]], states: list[str], *, columns: Iterable[str] = ()
+) -> dict[int, Row]:
+    """Lock runs, and return by id the ``columns`` of those still owned and in one of ``states``.
 
     ``tokens`` maps each run id to the (fencing token, owner token) that the run must have.
     """
-    if connection.vendor != "postgresql":
-        return list(lock_owned_rows(tokens, states))
-    rows: QuerySet[Run] = (
-        Run.objects.select_for_update().filter(pk_in(tokens), state__in=states).order_by("pk")
-    )
-    found = rows.values_list("pk", "fencing_token", "owner_token")
-    return [pk for pk, fencing, owner in found if tokens[pk] == (fencing, owner)]
-
-
-def lock_owned_rows(
-    tokens: Mapping[int, tuple[int, str]], states: list[str], *, columns: Iterable[str] = ()
-) -> dict[int, Row]:
-    """Lock runs as ``lock_owned`` does, and return their ``columns`` by id. Not for PostgreSQL."""
     rows = lock_rows(Run, ["id", "state", "fencing_token", "owner_token", *columns], tokens)
     return {
         pk: values

@@ -11,7 +11,7 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.arrays import array_literal, force_index_scan
-from distcron_app.lifecycle.attempts.ownership import lock_owned_rows, tokens_of
+from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Node, Run, RunOutput
 
@@ -95,7 +95,7 @@ def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | 
     """Mark claimed runs as running in the caller's transaction, and return their ids."""
     if not _leased(node_id).rows():
         return set()
-    owned = lock_owned_rows(tokens_of(runs), ["claimed"], columns=["attempt", "first_started_at"])
+    owned = lock_owned(tokens_of(runs), ["claimed"], columns=["attempt", "first_started_at"])
     now = database_now()
     rows = {
         pk: ("running", node_id, attempt + 1, now, first_started_at or now, None, None)

@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections import Counter, namedtuple
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -14,7 +14,6 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import AMONG_IDS, compiled
 from distcron_app.database.connection import atomic, db_alias
 from distcron_app.jobs.task_calls import digest_of
-from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
@@ -85,7 +84,7 @@ def claim_queued(
             return Claimed()
         candidates = [each for each in candidates if each.schedule_id in schedules]
         counts = _count_others(candidates, schedules)
-        backfills = _backfills(each.backfill_id for each in candidates)
+        backfills = _backfills({each.backfill_id for each in candidates} - {None})
         locked = _lock(Run, _RUN_FIELDS, [each.id for each in candidates], _IS_QUEUED)
         batch = _Batch(schedules, counts, backfills, now)
         places = {pk: place for place, pk in enumerate(owner_tokens)}
@@ -234,10 +233,8 @@ class _Batch:
         self.decided.append(run)
 
 
-def _backfills(ids: Iterable[int | None]) -> dict[int, Backfill]:
-    if not (backfill_ids := {pk for pk in ids if pk is not None}):
-        return {}
-    return Backfill.objects.filter(pk_in(backfill_ids)).only("overlap", "most_active").in_bulk()
+def _backfills(ids: set[int]) -> dict[int, Backfill]:
+    return Backfill.objects.only("overlap", "most_active").in_bulk(ids) if ids else {}
 
 
 def _scope_of(run: Run) -> Scope:

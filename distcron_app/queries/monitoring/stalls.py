@@ -158,7 +158,7 @@ def _query(scope: causes.Scope, limits: Mapping[str, Any]) -> list[tuple[Any, ..
     # If one schedule has many queued runs, check only the first ones. If any of its queued runs is
     # stalled, the first ones are stalled too.
     ids = leading_run_ids(limits["late"])
-    return _search(scope, among_ids=ids is not None).rows(ids=ids, **limits)
+    return _search(scope, among_ids=ids is not None).rows(ids=ids or (), **limits)
 
 
 @compiled

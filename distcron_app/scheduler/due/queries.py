@@ -1,6 +1,5 @@
 """The compiled queries with which a node polls for work."""
 
-import functools
 from collections.abc import Callable, Collection
 from datetime import timedelta
 from typing import Any, Literal, NamedTuple
@@ -236,19 +235,13 @@ def heads_of_backfills(environment: Environment) -> QuerySet[Any, Any]:
     return next_backfill_runs(environment)
 
 
-def queued_among(
-    wanted: RunFilter, ids: list[int], which: Among
-) -> Callable[..., list[tuple[Any, ...]]]:
-    """Return a function that fetches queued runs among ``ids``, like ``queued_runs().rows``.
+@compiled
+def queued_among(wanted: RunFilter, which: Among) -> QuerySet[Any, Any]:
+    """Select the queued runs among some ids, like ``queued_runs()``.
 
     Only "candidates" includes the runs that others block. For "startable", the ids come from
     ``head_of_queue``, and for "backfills" from ``heads_of_backfills``.
     """
-    return functools.partial(_queued_among(wanted, which).rows, ids=ids)
-
-
-@compiled
-def _queued_among(wanted: RunFilter, which: Among) -> QuerySet[Any, Any]:
     runs = Run.objects.filter(AMONG_IDS, unindexed(Q(state=Run.State.QUEUED)))
     if which == "backfills":
         return wanted.runs(runs.due_in_order(wanted.within_seconds))

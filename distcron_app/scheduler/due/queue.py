@@ -138,11 +138,11 @@ class QueueReader:
                 self._lines[line].head_size = LONG_LINE
         return sorted(rows, key=_place_in_queue)
 
-    def fetch(self, read: Callable[..., list[tuple[Any, ...]]], limit: int) -> list[QueuedRun]:
-        """Return up to ``limit`` unlocked runs. ``read`` is the ``rows`` method of a run query."""
+    def fetch(self, query: Compiled[Any], limit: int, ids: Collection[int] = ()) -> list[QueuedRun]:
+        """Return up to ``limit`` unlocked runs. The ``ids`` are for ``queued_among()``."""
 
         def fetch(size: int, skip_locked: bool) -> list[QueuedRun]:
-            rows = read(size, unlocked=(Run, Schedule) if skip_locked else ())
+            rows = query.rows(size, ids=ids, unlocked=(Run, Schedule) if skip_locked else ())
             return [QueuedRun(*row) for row in rows]
 
         rows = self._locked.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
@@ -206,10 +206,10 @@ class QueueReader:
             # Read one extra batch, because another node may claim that many between the two
             # queries.
             head = [pk for (pk,) in head_of_queue(wanted).rows(limit + self._config.batch_size)]
-            rows = self.fetch(queued_among(wanted, head, "startable"), limit) if head else []
+            rows = self.fetch(queued_among(wanted, "startable"), limit, head) if head else []
             if len(rows) == limit:
                 return rows
-        rows = self.fetch(queued_runs(wanted).rows, limit)
+        rows = self.fetch(queued_runs(wanted), limit)
         self._is_long = len(rows) == limit
         return rows
 
@@ -247,7 +247,7 @@ class QueueReader:
         return _within_limits(sorted(distinct.values(), key=_place_in_queue))
 
     def _candidates(self, wanted: RunFilter, ids: list[int]) -> list[QueuedRun]:
-        return self.fetch(queued_among(wanted, ids, "candidates"), len(ids)) if ids else []
+        return self.fetch(queued_among(wanted, "candidates"), len(ids), ids) if ids else []
 
     def _near_ids(
         self, line: Line, head: Sequence[Entry], wanted: RunFilter, limit: int
@@ -297,7 +297,7 @@ class QueueReader:
     ) -> list[QueuedRun]:
         """Search a whole line. After a search without a result, wait at least one poll interval."""
         now = self._clock.monotonic()
-        rows = self.fetch(query.rows, limit)
+        rows = self.fetch(query, limit)
         if not rows:
             pause = (self._clock.monotonic() - now) / SEARCH_SHARE
             self._lines[line].search_at[wanted] = now + max(pause, self._config.poll_seconds)

@@ -276,7 +276,7 @@ class DueReader:
         if not (self._has_times and may_have_jitter):
             return []
         delayed = delayed_runs(self._run_filter(1, without), schedule_ids, scopes=scopes)
-        return self.queue.fetch(delayed.rows, self._config.batch_size)
+        return self.queue.fetch(delayed, self._config.batch_size)
 
     def backfill_runs(
         self, capacity: int, reserved: int, *, without: Sequence[str]
@@ -291,8 +291,7 @@ class DueReader:
             return []
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            wanted,
-            lambda each: self.queue.fetch(queued_among(each, ids, "backfills"), limit),
+            wanted, lambda each: self.queue.fetch(queued_among(each, "backfills"), limit, ids)
         )
 
     def _run_filter(self, capacity: int, without: Sequence[str]) -> RunFilter:

@@ -101,7 +101,8 @@ class WorkerGroup(list[WorkerHandle]):
 
     def on_demand(self, kind: WorkerKind, workload: Workload) -> WorkerHandle:
         """Return a worker with several slots: an idle or new one, or else the least busy."""
-        busy = [worker for worker in self.serving(kind, workload) if worker.running]
+        usable = (w for w in self if w.running and not (w.is_retired or w.is_blocked))
+        busy = [w for w in usable if w.kind == kind and w.workload is workload]
         if len(busy) < (self._loops if kind == "loop" else self._processes[workload]):
             for worker in self.idle(kind):
                 return worker
@@ -146,10 +147,6 @@ class WorkerGroup(list[WorkerHandle]):
         """Replace a worker; it finishes its current runs first."""
         worker.retire()
         self._report(Recycled(worker.pid, worker.run_count, cause))
-
-    def serving(self, kind: WorkerKind, workload: Workload) -> list[WorkerHandle]:
-        usable = (worker for worker in self if not (worker.is_retired or worker.is_blocked))
-        return [worker for worker in usable if worker.kind == kind and worker.workload is workload]
 
     def idle(self, kind: WorkerKind | None = None) -> list[WorkerHandle]:
         """Return the workers without a run, with the best choice for the next run first.

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from django.db import connection, models
+from django.db import connection, models, transaction
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app import lifecycle
@@ -21,6 +21,7 @@ from distcron_app.models.scopes import SCOPE_BUCKETS
 from distcron_app.scheduler.due.queries import ScheduleFilter, due_in_shard
 from tests.factories import make_node, make_run
 from tests.integration.lifecycle.fixtures import decide_portably, due_schedule, report
+from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -324,3 +325,26 @@ def test_scheduled_times_are_polled_to_the_microsecond(microsecond: int) -> None
     Schedule.objects.update(next_run_at=datetime(2027, 1, 15, 8, 0, 0, microsecond, UTC))
     polled = Schedule.objects.values_list(Microseconds("next_run_at"), flat=True).get()
     assert polled == 1_800_000_000_000_000 + microsecond
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.databases("postgresql")
+def test_reading_back_a_success_waits_for_the_open_commit(node: Node) -> None:
+    (run,) = running(1, node)
+
+    def read_back() -> bool:
+        with contextlib.closing(connection):
+            return lifecycle.has_succeeded(run.run_id, run.fencing_token, run.owner_token)
+
+    def is_waiting() -> int:
+        with connection.cursor() as cursor:
+            cursor.execute(
+                "SELECT FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+            )
+            return cursor.rowcount
+
+    with ThreadPoolExecutor(1) as executor, transaction.atomic():
+        assert lifecycle.finish_in_transaction(report(run))
+        answer = executor.submit(read_back)
+        wait_for(lambda: answer.done() or is_waiting())
+    assert answer.result()

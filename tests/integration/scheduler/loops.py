@@ -25,7 +25,7 @@ class Pool:
 
     terminated_count = 0
     is_spawning = False
-    faults = blocking_jobs = ()
+    faults = blocking_jobs = reserved_runs = ()
     growing = None
     keeps_idle_workers = is_warm = True
 
@@ -60,6 +60,9 @@ class Pool:
 
     def cancel(self, causes: dict[int, str], *, reason: str) -> None:
         self.cancelled |= {run: cause for run, cause in causes.items() if run in self.runs}
+
+    def withdraw(self, run_ids: Iterable[int]) -> list[int]:
+        return []
 
     def warm_up(self, task_count: int) -> bool:
         self.warmed_tasks = task_count

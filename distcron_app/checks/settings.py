@@ -32,6 +32,7 @@ from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 lazy from distcron_app.checks import locks
 lazy from distcron_app.timetable import zones
+lazy from distcron_app.transfer.from_code import code_schedules
 
 _EXTRAS = {"sentry_sdk": "sentry", "opentelemetry": "opentelemetry"}
 
@@ -65,6 +66,11 @@ def check_settings() -> Iterator[CheckMessage]:
 @_config_check
 def check_locks(config: conf.Config) -> Iterator[CheckMessage]:
     yield from locks.check_lock_settings(config)
+
+
+@_check
+def check_definitions() -> Iterator[CheckMessage]:
+    yield from code_schedules.check_definitions(None)
 
 
 @_config_check

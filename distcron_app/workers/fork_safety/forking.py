@@ -84,7 +84,8 @@ def fork_hazards() -> list[str]:
     _close_http_pools()
     gc.collect()  # closes the sockets of unreachable clients
     hazards += open_connections()
-    if set(_sockets()).difference(*(loop.socket_pair for loop in find_idle_loops())):
+    sockets = set(_sockets())
+    if sockets and sockets.difference(*(loop.socket_pair for loop in find_idle_loops())):
         hazards.append("open sockets")
     if has_own_generator():
         hazards.append("random.Random() instance")

@@ -78,6 +78,12 @@ def read_in_two_workers():
             pathlib.Path("from-loop").write_bytes(b"".join(seen))
         os._exit(0)
 
+def count_scans():
+    events = []
+    sys.addaudithook(lambda event, arguments: events.append(event))
+    forking.fork_hazards()
+    print(json.dumps(["scans", events.count("gc.get_objects")]))
+
 gc.freeze()  # makes each search of the heap short
 for key, code in json.loads(sys.argv[1]).items():
     if pid := os.fork():
@@ -151,6 +157,7 @@ def directory(tmp_path_factory):
 def hazards(directory):
     cases = {key: code for key, (code, _expected) in CASES.items()}
     cases["workers"] = "read_in_two_workers()"
+    cases["count scans"] = "count_scans()"
     paths = [str(Path(__file__).parents[4]), str(directory), str(directory / "site-packages")]
     program = f"import sys; sys.path[:0] = {paths!r}\n{PROGRAM}"
     command = [sys.executable, "-c", program, json.dumps(cases)]
@@ -162,6 +169,10 @@ def hazards(directory):
 @pytest.mark.parametrize("key", CASES)
 def test_hazards(hazards, key):
     assert hazards[key] == CASES[key][1]
+
+
+def test_the_check_lists_the_heap_only_for_buffers_and_generators(hazards):
+    assert hazards["scans"] == 2
 
 
 @pytest.mark.usefixtures("hazards")

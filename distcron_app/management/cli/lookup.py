@@ -23,12 +23,12 @@ from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit, usage_erro
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.times import parse_since
 from distcron_app.models import Node, Run, Schedule, ScheduleQuerySet
-from distcron_app.operations.actions import Action
 from distcron_app.operations.actor import Actor, identify
 from distcron_app.operations.permissions import require
 from distcron_app.platforms import user_id
 from distcron_app.queries.json_schema import iso
 from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
+lazy from distcron_app.operations.actions import Action
 
 SCHEDULE_FILTERS = ("state", "job", "exact_job", "queue", *SHARED_FILTERS)
 _MAX_SUGGESTIONS = 3

@@ -4,7 +4,9 @@ django-unfold styles only subclasses of its own classes; with Django's, text inp
 Other themes work with Django's classes.
 """
 
+import copy
 import functools
+import inspect
 import re
 from collections.abc import Callable
 from importlib import import_module
@@ -18,6 +20,7 @@ from django.core.exceptions import TooManyFieldsSent
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import URLPattern
+from django.utils.functional import classproperty
 
 from distcron_app.admin.lookups import OfferedLookupsMixin
 from distcron_app.admin.permissions import AnyAdmin
@@ -45,7 +48,16 @@ _options: Any = import_module(
 _NO_VALIDATION = re.compile(rb'(<form\s[^<>]*\bid="\w+_form"[^<>]*)\snovalidate\b')
 
 
-class _CommonMixin(AnyAdmin):
+class _LazyFormMixin(AnyAdmin):
+    def check(self, **kwargs: Any) -> Any:
+        """Do not import distcron's own form, of which Django checks only the base class."""
+        checked, form = copy.copy(self), inspect.getattr_static(self, "form")
+        if isinstance(form, classproperty) and form.fget.__module__.startswith("distcron_app."):
+            checked.form = forms.ModelForm
+        return super(_LazyFormMixin, checked).check(**kwargs)
+
+
+class _CommonMixin(_LazyFormMixin):
     """What all of distcron's admin classes share."""
 
     # An en dash, as in the custom columns, instead of Django's hyphen.
@@ -107,7 +119,9 @@ if TYPE_CHECKING:
     ModelAdmin = admin.ModelAdmin[Any]
     TabularInline = admin.TabularInline[Any, Any]
 else:
-    TabularInline = _options.TabularInline
+
+    class TabularInline(_LazyFormMixin, _options.TabularInline):
+        pass
 
     class ModelAdmin(PublicSchemaMixin, _CommonMixin, OfferedLookupsMixin, _options.ModelAdmin):
         class Media:

@@ -76,7 +76,6 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
     """
 
     form = classproperty(lambda cls: ScheduleForm)
-    save_on_top = False
     prepopulated_fields = {"key": ("name",)}
     inlines = (LinkInline,)
     readonly_fields = (

@@ -24,10 +24,10 @@ START_UP = {
     *("views.access", "views.converters", "views.routing"),
 }
 ADMIN_PAGES = {"admin.actions", "admin.preview", "admin.schedule_actions"}
-# Django checks the admin's forms and all template libraries, and distcron its schedules in code.
+# Django checks all template libraries, and distcron its schedules in code.
 CHECKS = {
     *START_UP,
-    *("checks.locks", "forms", "locks", "parsing", "templatetags", "timetable"),
+    *("checks.locks", "locks", "templatetags", "timetable"),
     "workers.output",
     *(
         "operations.actor",
@@ -124,7 +124,7 @@ assert not late, late
     assert "transfer.upserts" in app_modules(imported(WEB_PROCESS + job, tmp_path))
 
 
-def test_system_checks_import_no_pages_importers_or_redis(tmp_path: Path) -> None:
+def test_system_checks_import_no_pages_forms_importers_or_redis(tmp_path: Path) -> None:
     modules = imported(command("check"), tmp_path)
     assert outside(modules, CHECKS) == []
     assert modules & LIBRARIES == {"croniter", "dateutil"}  # croniter imports dateutil
@@ -146,6 +146,13 @@ def test_schedulerctl_imports_only_its_subcommand(words: list[str], tmp_path: Pa
     assert {name for name in modules if ".subcommands." in name} == {
         "management.cli.subcommands.next"
     }
+
+
+def test_listing_schedules_imports_no_actions(tmp_path: Path) -> None:
+    imported(command("migrate"), tmp_path)
+    modules = app_modules(imported(command("schedulerctl", "list"), tmp_path))
+    assert "management.cli.subcommands.list" in modules
+    assert "operations.actions" not in modules
 
 
 def test_an_edit_records_dropped_occurrences_without_an_earlier_import(tmp_path: Path) -> None:

@@ -12,10 +12,12 @@ from django.contrib.auth.views import LoginView
 from django.http import HttpResponseNotFound
 from django.test import Client
 from django.urls import include, path, re_path
+from django.utils.functional import classproperty
 
 from distcron_app import admin as cron_admin
 from distcron_app import urls
 from distcron_app.checks.doctor.runner import check_admin
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import Attempt, Calendar, Dashboard, Run, Schedule
 from distcron_app.operations.tokens import create_token
 from tests.factories import make_node, make_run, make_schedule, make_user
@@ -78,6 +80,18 @@ def test_register_keeps_the_projects_class_and_can_be_repeated():
     assert type(ops.get_model_admin(Schedule)) is Custom
     assert set(ops._registry) == set(MODELS)
     assert ops.check(None) == []
+
+
+@pytest.mark.parametrize("form", [dict, classproperty(lambda cls: dict)])
+def test_the_form_of_a_subclass_is_still_checked(form):
+    custom = type("Custom", (cron_admin.ScheduleAdmin,), {"form": form})
+    assert [error.id for error in custom(Schedule, admin.site).check()] == ["admin.E016"]
+
+
+def test_checking_an_admin_leaves_its_form_in_place():
+    schedules = cron_admin.ScheduleAdmin(Schedule, admin.site)
+    assert schedules.check() == []
+    assert schedules.form is ScheduleForm
 
 
 @pytest.mark.tier("ci")

@@ -2,10 +2,11 @@
 
     python -m benchmarks.footprint [--quick] [--rounds 5] [--settle 25] [--seconds 60]
 
-Prints one JSON line. The systems take turns to start a web process of ``benchmarks.host`` and to
-migrate an empty database. Then each runs its scheduler, with two worker processes and nothing due.
-Meanwhile, ``small_site`` compares them with a fresh node. The last part, ``waiting``, compares
-them with a sleeping node and APScheduler, and measures the idle CPU time for ``--seconds``.
+Prints one JSON line. The systems take turns to start a web process of ``benchmarks.host``, to run
+``check`` and to migrate an empty database. Then each runs its scheduler, with two worker processes
+and nothing due. Meanwhile, ``small_site`` compares them with a fresh node. The last part,
+``waiting``, compares them with a sleeping node and APScheduler, and measures the idle CPU time for
+``--seconds``.
 """
 
 import contextlib
@@ -98,7 +99,7 @@ def main() -> None:
 
 
 def measure_starts(server: PostgresServer, count: int) -> _Values:
-    """Start a web process and migrate an empty database ``count`` times with each system."""
+    """Time each system's web process, ``check`` and first ``migrate``, ``count`` times."""
     rounds: _Values = defaultdict(lambda: defaultdict(list))
     with RedisServer() as cache:
         for number in range(count + 1):
@@ -106,6 +107,7 @@ def measure_starts(server: PostgresServer, count: int) -> _Values:
                 progress(f"{name}, round {number} of {count}")
                 project = host_project(system, server.url_of(_template(system)), cache.url)
                 values = start_web_process(project)
+                values["check_seconds"] = project.cpu_seconds_of([*MANAGE, "check"])
                 server.copy_database("template0", _template(system))
                 values["migrate_seconds"] = project.cpu_seconds_of([*MANAGE, "migrate"])
                 if number:  # Round 0 caches the bytecode.
@@ -182,6 +184,7 @@ def compare(rounds: Rounds) -> dict[str, dict[str, float]]:
         name: {
             "start_ratio": _ratio(rounds["start_seconds"], name),
             "added_mb": summary(_added_mb(rounds, name)).median,
+            "check_ratio": _ratio(rounds["check_seconds"], name),
             "migrate_ratio": _ratio(rounds["migrate_seconds"], name),
             "idle_per_second": rounds["idle_rate"][name][0],
             "idle_mb": rounds["idle_mb"][name][0],
@@ -197,9 +200,11 @@ def compare(rounds: Rounds) -> dict[str, dict[str, float]]:
 def targets(rounds: Rounds) -> list[Target]:
     """Evaluate the targets."""
     start, first = rounds["start_seconds"], rounds["migrate_seconds"]
+    check = rounds["check_seconds"]
     return [
         ratio_target(BASELINE, "start-up", start["distcron"], start[BASELINE], 1.35, unit="s"),
         target("memory added to a web process", _added_mb(rounds, "distcron"), 10, unit="MB"),
+        ratio_target(BASELINE, "check", check["distcron"], check[BASELINE], 1.4, unit="s"),
         ratio_target(BASELINE, "first migrate", first["distcron"], first[BASELINE], 2.3, unit="s"),
         target("idle transactions", rounds["idle_rate"]["distcron"], 3, unit="/s"),
         target("idle memory (PSS)", rounds["idle_mb"]["distcron"], 137, unit="MB"),

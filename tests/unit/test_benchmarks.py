@@ -315,6 +315,7 @@ def test_the_footprint_is_relative_to_django_alone() -> None:
     rounds = {
         "start_seconds": {alone: [0.5, 1.0], "distcron": [0.6, 1.2], "peer": [0.5, 1.0]},
         "web_mb": {alone: [50, 50], "distcron": [55, 57], "peer": [51, 51]},
+        "check_seconds": {alone: [1, 2], "distcron": [1.3, 2.6], "peer": [1, 2]},
         "migrate_seconds": {alone: [1, 2], "distcron": [3, 6], "peer": [2, 4]},
         "idle_rate": {"distcron": [2], "peer": [0.1]},
         "idle_mb": {"distcron": [120], "peer": [90]},
@@ -328,6 +329,7 @@ def test_the_footprint_is_relative_to_django_alone() -> None:
         ["3", "2"],
         ["2", "0.1"],
     ]
+    assert footprint.compare(rounds)["check_ratio"] == {"distcron": 1.3, "peer": 1}
     assert [target.is_met for target in footprint.targets(rounds)].count(False) == 1
 
 

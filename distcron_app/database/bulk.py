@@ -54,7 +54,7 @@ def inline_ids(ids: Collection[int]) -> RawSQL | tuple[()]:
     return RawSQL(id_list(ids), ()) if ids else ()  # noqa: S611 - integers only
 
 
-class InIds(Lookup):  # type: ignore[type-arg]
+class InIds(Lookup):
     """Tests whether a column is in an ``id_list()``.
 
     PostgreSQL gets an array, so that its statistics count all lengths as one statement.

@@ -98,7 +98,8 @@ def decode_outcome(values: Sequence[Any]) -> Outcome:
     fields = dict(zip(_OUTCOME, values, strict=False))
     for named in values[len(_OUTCOME) :]:
         fields |= _known(Outcome, named)
-    return Outcome(**fields | {"exceptions": tuple(fields.get("exceptions", ()))})
+    fields["exceptions"] = tuple(fields.get("exceptions", ()))
+    return Outcome(**fields)
 
 
 class WorkerOptions(NamedTuple):

@@ -71,9 +71,7 @@ def claim_queued(
     """
     if not owner_tokens:
         return Claimed()
-    candidates = [
-        _Candidate(*row) for row in _candidates(current_environment()).rows(ids=owner_tokens)
-    ]
+    candidates = list(map(_Candidate._make, _queued(current_environment()).rows(ids=owner_tokens)))
     keys = {each.concurrency_key for each in candidates if each.concurrency_key}
     with atomic():
         locked_keys = {"", *lock_scopes(keys)}
@@ -96,7 +94,7 @@ def claim_queued(
 
 
 def _count_others(
-    candidates: Sequence[Any], schedules: Mapping[int, Schedule]
+    candidates: Sequence[_Candidate], schedules: Mapping[int, Schedule]
 ) -> dict[Scope, OpenRuns]:
     """Count the open runs that may block the queued runs in ``candidates``.
 
@@ -237,7 +235,7 @@ def _backfills(ids: set[int]) -> dict[int, Backfill]:
     return Backfill.objects.only("overlap", "most_active").in_bulk(ids) if ids else {}
 
 
-def _scope_of(run: Run) -> Scope:
+def _scope_of(run: Run | _Candidate) -> Scope:
     return Scope(run.schedule_id or 0, run.concurrency_key)
 
 
@@ -252,7 +250,7 @@ def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
 
 
 @compiled
-def _candidates(environment: Environment) -> QuerySet[Any, Any]:
+def _queued(environment: Environment) -> QuerySet[Any, Any]:
     queued = Run.objects.here(environment).filter(AMONG_IDS, unindexed(_IS_QUEUED))
     return queued.order_by().values_list(*_Candidate._fields)
 

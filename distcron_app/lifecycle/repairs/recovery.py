@@ -160,12 +160,9 @@ def recover_owned(
     if a shutdown interrupted it, cancelled if it stopped on request. ``detail`` becomes the error
     text.
     """
-    tokens = tokens_of(runs)
     with atomic():
-        running = Run.objects.filter(pk__in=tokens, state=Run.State.RUNNING).order_by("pk")
-        locked = running.select_for_update()
-        rows = [run for run in locked if tokens[run.pk] == (run.fencing_token, run.owner_token)]
-        return _recover_runs(rows, reason, final_state=final_state, detail=detail)
+        rows = Run.objects.filter(pk__in=lock_owned(tokens_of(runs), ["running"])).order_by("pk")
+        return _recover_runs(list(rows), reason, final_state=final_state, detail=detail)
 
 
 def requeue_disconnected(claim: ClaimedRun) -> Recovered:

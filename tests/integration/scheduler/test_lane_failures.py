@@ -114,9 +114,9 @@ def test_a_failure_of_every_lane_reaches_the_loop_and_pauses_none(monkeypatch):
 def test_a_lasting_fault_of_a_worker_reaches_the_notifier(monkeypatch):
     loop = Loop(4, Pool(4))
     loop.pool.faults = [Broken(7, "worker_blocked", ("parse",))]
-    alerting = Mock()
-    monkeypatch.setattr(loop.scheduler._sweeper.notifier, "_alerting", alerting)
+    start = Mock()
+    monkeypatch.setattr(loop.scheduler._sweeper.notifier._fault, "start", start)
     assert Node.WORKER_FAILED not in alert(loop, monkeypatch)
     loop.clock.ahead += 60
     assert Node.WORKER_FAILED in alert(loop, monkeypatch)
-    alerting.start.assert_called_once()
+    start.assert_called_once()

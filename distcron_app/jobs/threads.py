@@ -15,6 +15,7 @@ from contextvars import Context, ContextVar
 from typing import Any
 
 from distcron_app.runtime.libraries import is_library
+from distcron_app.runtime.private_apis import has_private
 
 # The context of the process's attempt. Only tests can have several.
 _attempts: list[Context] = []
@@ -61,9 +62,10 @@ def attempt_value[T](variable: ContextVar[T]) -> T | None:
 
 def is_in_project_code(thread: threading.Thread) -> bool:
     """Return whether the thread is inside a function of the project, rather than of libraries."""
-    frame = sys._current_frames().get(thread.ident or 0)
-    paths = (each.f_code.co_filename for each, _line in traceback.walk_stack(frame))
-    return bool(frame) and not all(is_library(path) or "distcron_app" in path for path in paths)
+    frames = sys._current_frames() if has_private(sys, "_current_frames") else {}
+    stack = traceback.walk_stack(frames[thread.ident]) if thread.ident in frames else ()
+    paths = (frame.f_code.co_filename for frame, _line in stack)
+    return not all(is_library(path) or "distcron_app" in path for path in paths)
 
 
 def _new_daemons() -> list[threading.Thread]:

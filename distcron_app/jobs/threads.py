@@ -8,14 +8,10 @@ import contextlib
 import functools
 import sys
 import threading
-import traceback
 import weakref
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from typing import Any
-
-from distcron_app.runtime.libraries import is_library
-from distcron_app.runtime.private_apis import has_private
 
 # The context of the process's attempt. Only tests can have several.
 _attempts: list[Context] = []
@@ -58,14 +54,6 @@ def attempt_value[T](variable: ContextVar[T]) -> T | None:
         if threading.current_thread() not in _bystanders:
             return context.get(variable)
     return None
-
-
-def is_in_project_code(thread: threading.Thread) -> bool:
-    """Return whether the thread is inside a function of the project, rather than of libraries."""
-    frames = sys._current_frames() if has_private(sys, "_current_frames") else {}
-    stack = traceback.walk_stack(frames[thread.ident]) if thread.ident in frames else ()
-    paths = (frame.f_code.co_filename for frame, _line in stack)
-    return not all(is_library(path) or "distcron_app" in path for path in paths)
 
 
 def _new_daemons() -> list[threading.Thread]:

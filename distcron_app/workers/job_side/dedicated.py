@@ -21,7 +21,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.context import LEASE_LOST, JobContext
-from distcron_app.jobs.threads import before_stray_process, is_in_project_code
+from distcron_app.jobs.threads import before_stray_process
 from distcron_app.platforms import native, signals_named
 from distcron_app.workers import worker_signals
 from distcron_app.workers.attempts import stop_signal
@@ -47,8 +47,6 @@ class DedicatedWorker(Worker):
     def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
         super().__init__(link, options._replace(threads=1))
         self._was_terminated = False
-        # Whether an earlier run's thread has started a program, or is executing the project's code.
-        self._has_stray_process = self._has_stray_code = self._has_omitted = False
         # The run during which SIGTERM arrived, and the run that SIGTERM is allowed to stop.
         self._signalled_run: int | None = None
         self._stoppable_run: int | None = None
@@ -60,7 +58,7 @@ class DedicatedWorker(Worker):
     def _serve(self) -> None:
         self._children.ignore_existing()
         with worker_signals.blocked():
-            capture.capture_descriptors(self._screen)
+            capture.capture_descriptors()
             before_stray_process.append(self._on_stray_process)
             threading.Thread(target=self._read_commands, name="read", daemon=True).start()
             threading.Thread(target=self._repeat_sigterm, name="signals", daemon=True).start()
@@ -71,7 +69,6 @@ class DedicatedWorker(Worker):
     def _run_one(self, assignment: Assignment) -> bool:
         """Execute and report one attempt; return whether the process can be reused."""
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
-        self._has_stray_code = any(map(is_in_project_code, self._new_threads()))
         self._report_taken(assignment.run_id)
         self._start_timeout(assignment)
         outcome = self._execute(assignment)
@@ -93,30 +90,18 @@ class DedicatedWorker(Worker):
         return is_clean
 
     def _on_stray_process(self) -> None:
-        capture.drain()
-        self._has_stray_process = True
+        """Keep the output of an earlier run's program, which shares the pipe, out of later runs."""
+        capture.ignore_descriptors(
+            _("The output of programs is omitted, because a thread of an earlier run started one.")
+        )
         self._events.put(["retire"])
-
-    def _screen(self, text: str) -> str:
-        """Replace output of descriptors 1 and 2 with a note, if it may be an earlier run's."""
-        if not (self._has_stray_process or self._has_stray_code):
-            return text
-        if self._has_omitted:
-            return ""
-        self._has_omitted = True
-        self._events.put(["retire"])
-        note = _("The output of programs is omitted, because an earlier run left a thread running.")
-        return f"[{note}]\n"
-
-    def _new_threads(self) -> set[threading.Thread]:
-        return set(threading.enumerate()) - self._initial_threads
 
     def _has_threads(self) -> bool:
         """Return whether the job has left a thread that the interpreter would wait for.
 
         An executor's idle thread counts, because it keeps the database session of its last call.
         """
-        for thread in self._new_threads():
+        for thread in set(threading.enumerate()) - self._initial_threads:
             if not thread.daemon:
                 thread.join(_THREAD_EXIT_SECONDS)
                 if thread.is_alive():

@@ -217,18 +217,25 @@ def dedicate_process() -> TextIO:
     return sys.stderr
 
 
-def capture_descriptors(screen: Callable[[str], str] = str) -> None:
+def capture_descriptors() -> None:
     """Also capture descriptors 1 and 2. Only for a process that runs one job at a time."""
     global _descriptors
     if not _is_dedicated:
         detach_standard_streams()
-    _descriptors = DescriptorCapture(screen)
+    _descriptors = DescriptorCapture()
 
 
 def drain() -> None:
     """Move pending output from the captured descriptors 1 and 2 into the run's buffer."""
     if _descriptors is not None:
         _descriptors.drain()
+
+
+def ignore_descriptors(note: str) -> None:
+    """From now on, give a run ``note`` instead of what is written to descriptors 1 and 2."""
+    if _descriptors is not None and _descriptors.replacement is None:
+        _descriptors.drain()
+        _descriptors.replacement = f"[{note}]\n"
 
 
 def discard_later_output() -> None:

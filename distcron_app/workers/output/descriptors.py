@@ -27,14 +27,12 @@ while select.select([0], [], []):
 
 
 class DescriptorCapture:
-    """Send the output of child processes and C libraries to ``target``, or else to stderr.
+    """Send the output of child processes and C libraries to ``target``, or else to stderr."""
 
-    ``screen`` may replace each text for the target.
-    """
-
-    def __init__(self, screen: Callable[[str], str]) -> None:
-        self._screen = screen
+    def __init__(self) -> None:
         self.target: Callable[[str], None] | None = None
+        # If set, a run gets this text once instead of the output, which may not be its own.
+        self.replacement: str | None = None
         # Reentrant, because a job's signal handler may print.
         self._lock = threading.RLock()
         self._decoder = native.output_decoder()
@@ -57,8 +55,11 @@ class DescriptorCapture:
                 data = native.read_pipe(self._pipe, _READ_BYTES)
                 if not data:
                     return False
-                if target := self.target:
-                    text = self._screen(self._decoder.decode(data))
+                if (target := self.target) and self.replacement is not None:
+                    target(self.replacement)
+                    self.replacement = ""
+                elif target:
+                    text = self._decoder.decode(data)
                     target(text)
                     for copy in tuple(self._copies):
                         copy.write(text[: max(0, PIPE_BYTES - copy.tell())])

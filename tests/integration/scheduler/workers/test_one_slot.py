@@ -1,7 +1,6 @@
 """By default, an attempt has its process to itself, and processes come and go with the work."""
 
 import asyncio
-import ctypes
 import dataclasses
 import functools
 import locale
@@ -158,64 +157,31 @@ def spawn_like_multiprocessing(command):
     return os.waitpid(spawnv_passfds(b"/bin/sh", ["sh", "-c", command], []), 0)[1]
 
 
-def write_directly(command):
-    os.write(1, command.removeprefix("echo ").encode() + b"\n")
-    return 0
-
-
-def call_c_library(command):
-    libc = ctypes.CDLL(None)
-    libc.puts(command.removeprefix("echo ").encode())
-    return libc.fflush(None)
-
-
-PROGRAMS = [os.system, functools.partial(subprocess.call, shell=True), spawn_like_multiprocessing]
-
-
-@pytest.mark.parametrize("execute", [*PROGRAMS, write_directly, call_c_library])
-def test_descriptor_output_of_an_earlier_runs_thread_stays_out_of_later_runs(start, execute, capfd):
+@pytest.mark.parametrize(
+    "execute",
+    [os.system, functools.partial(subprocess.call, shell=True), spawn_like_multiprocessing],
+)
+def test_a_program_of_an_earlier_runs_thread_stays_out_of_later_runs(start, execute, capfd):
     commands, exit_codes = queue.SimpleQueue(), queue.SimpleQueue()
-    has_begun = threading.Event()
-
-    def serve():
-        has_begun.set()
-        exit_codes.put(execute(commands.get()))
 
     def leave():
-        threading.Thread(target=serve, daemon=True).start()
-        has_begun.wait()
+        thread = threading.Thread(target=lambda: exit_codes.put(execute(commands.get())))
+        thread.daemon = True
+        thread.start()
 
     def ask():
+        execute("echo before")
         commands.put("echo the secret of the first run")
         print("exit code", exit_codes.get())
         execute("echo the secret of the second run")
 
-    pool = start(leave=leave, ask=ask, pid=os.getpid, echo=lambda: execute("echo own"))
+    pool = start(leave=leave, ask=ask, echo=lambda: execute("echo own"))
     run(pool, "leave")
-    assert run(pool, "pid", 2).result == run(pool, "pid", 3).result
-    note, after = run(pool, "ask", 4).output.splitlines()
+    before, note, after = run(pool, "ask", 2).output.splitlines()
+    assert (before, after) == ("before", "exit code 0")
     assert note.startswith("[The output of programs is omitted")
-    assert after == "exit code 0"
     assert "secret" not in capfd.readouterr().err
-    assert run(pool, "echo", 5).output == "own\n"
-
-
-def test_an_idle_library_thread_hides_no_output_until_it_starts_a_program(start):
-    commands, exit_codes = queue.SimpleQueue(), queue.SimpleQueue()
-
-    def leave():
-        calls = map(exit_codes.put, map(os.system, iter(commands.get, None)))
-        threading.Thread(target=list, args=[calls], daemon=True).start()
-
-    def ask():
-        os.system("echo before")
-        commands.put("echo the secret of the first run")
-        exit_codes.get()
-
-    pool = start(leave=leave, ask=ask)
-    run(pool, "leave")
-    before, note = run(pool, "ask", 2).output.splitlines()
-    assert (before, note[:35]) == ("before", "[The output of programs is omitted,")
+    assert run(pool, "echo", 3).output == "own\n"
 
 
 def test_a_run_ends_with_its_last_thread(start, tmp_path):

@@ -469,7 +469,7 @@ class Scheduler:
         """Claim and start runs in each lane. Return the next poll timeout in seconds."""
         # Shuffle the lanes: they may compete for a concurrency key, so neither may always go first.
         random.shuffle(self._claimers)
-        self._claimers.sort(key=lambda each: (not each.dispatcher.is_due, each.dispatcher.is_idle))
+        self._claimers.sort(key=lambda claimer: not claimer.dispatcher.is_due)
         if self._is_still_idle():
             self._record_tick(Claimed(), Tick())
             timeout = self._session.config.poll_seconds

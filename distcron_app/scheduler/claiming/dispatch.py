@@ -107,7 +107,7 @@ class Dispatcher:
         self._database_time = datetime.min.replace(tzinfo=UTC)
         # Whether the last read found queued runs, even ones that wait for their time or a lock.
         self.has_queued = False
-        # Whether the last poll had free slots and found no work, not even upcoming or blocked work.
+        # Whether the last poll had free slots and found no work, not even upcoming work.
         self.is_idle = False
         # The time until the next queued run is due, at most one poll interval.
         self.queued_wait_seconds = config.poll_seconds
@@ -155,7 +155,7 @@ class Dispatcher:
             return Tick(wait_seconds=HEAD_START.total_seconds())
         preloaded = self._reader.take_preloaded() if capacity > 0 else []
         rows = preloaded or self._read_due(capacity, reserved, shard)
-        self.is_idle = capacity > 0 and not (rows or self.has_queued or self._reader.queue.seen)
+        self.is_idle = capacity > 0 and not (rows or self.has_queued)
         if not rows:
             return Tick(
                 wait_seconds=min(self._config.poll_seconds, self._locked_schedules.wait_seconds)

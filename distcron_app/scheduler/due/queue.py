@@ -103,7 +103,7 @@ class QueueReader:
         self._no_task_backlog_until = 0.0
         # The last poll's filter, and all runs that it has fetched, including the blocked ones.
         self._wanted: RunFilter | None = None
-        self.seen: list[QueuedRun] = []
+        self._seen: list[QueuedRun] = []
 
     @property
     def may_have_task_backlog(self) -> bool:
@@ -112,7 +112,7 @@ class QueueReader:
 
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
-        self._wanted, self.seen = wanted, []
+        self._wanted, self._seen = wanted, []
         # Leave room for a short line of each task.
         size = SAMPLE_SIZE + LONG_LINE * len(TASKS.jobs)
         sample = self._sample(wanted, limit, size)
@@ -146,7 +146,7 @@ class QueueReader:
             return [QueuedRun(*row) for row in rows]
 
         rows = self._locked.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
-        self.seen += rows
+        self._seen += rows
         return rows
 
     def with_successors(
@@ -161,7 +161,7 @@ class QueueReader:
         if not (counts and self._wanted):
             return selected, []
         taken, ids = {*without, *(row.pk for row in selected)}, list[int]()
-        left = [row for row in self.seen if row.pk not in taken and row.due_at <= row.now]
+        left = [row for row in self._seen if row.pk not in taken and row.due_at <= row.now]
         has_more = {row.scope for row in left}
         for last, count in counts.items():
             if last.line in self._lines or (count and last.scope in has_more):

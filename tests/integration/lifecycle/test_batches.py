@@ -348,3 +348,12 @@ def test_reading_back_a_success_waits_for_the_open_commit(node: Node) -> None:
         answer = executor.submit(read_back)
         wait_for(lambda: answer.done() or is_waiting())
     assert answer.result()
+
+
+def test_a_run_that_was_postponed_after_the_poll_is_not_claimed(node: Node) -> None:
+    due, later = (
+        make_run(state="queued", due_at=datetime.now(UTC) + timedelta(hours=hours))
+        for hours in (-1, 1)
+    )
+    claimed = lifecycle.claim_queued({run.pk: new_owner_token() for run in (due, later)}, node.pk)
+    assert [run.run_id for run in claimed.runs] == [due.pk]

@@ -38,6 +38,16 @@ def test_poll_takes_one_query(idle, django_assert_num_queries):
         assert idle.scheduler._claim() == 1.0
 
 
+def test_an_idle_lane_also_polls_first_because_its_work_may_wait_for_a_key(idle, monkeypatch):
+    polled = []
+    monkeypatch.setattr(idle.scheduler, "_claim_lane", lambda lane: polled.append(lane) or 1.0)
+    busy, other = idle.scheduler._claimers
+    busy.wake()
+    for _poll in range(60):
+        idle.scheduler._claim()
+    assert set(polled[::2]) == {busy, other}
+
+
 def test_sweep_takes_one_query_including_the_clock(idle, django_assert_num_queries):
     def sweep():
         with idle.scheduler._sweep_queries.active():

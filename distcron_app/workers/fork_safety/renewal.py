@@ -15,7 +15,6 @@ import selectors
 import socket
 import stat
 import sys
-import tempfile
 from types import FunctionType
 from typing import NamedTuple
 
@@ -113,10 +112,11 @@ def has_own_generator() -> bool:
 
     A worker cannot reseed it, because nothing shows whether the project chose its seed.
     """
+    objects = gc.get_objects()
     # The random and tempfile modules replace their own generators in a new process.
-    owners = [each for each in vars(tempfile).values() if type(each).__module__ == "tempfile"]
-    safe = {id(each) for owner in (random, *owners) for each in vars(owner).values()}
-    found = [each for each in gc.get_objects() if issubclass(type(each), random.Random)]
+    owners = [each for each in objects if getattr(type(each), "__module__", "") == "tempfile"]
+    safe = {id(each) for one in (random, *owners) for each in getattr(one, "__dict__", {}).values()}
+    found = [each for each in objects if issubclass(type(each), random.Random)]
     return any(not isinstance(each, random.SystemRandom) and id(each) not in safe for each in found)
 
 

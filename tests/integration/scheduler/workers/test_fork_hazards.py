@@ -124,6 +124,10 @@ CASES = {
         RANDOM,
     ),
     "generators of the standard library": ("OWN = random.SystemRandom(); tempfile.mktemp()", []),
+    "generator for the names of semaphores": (
+        "from multiprocessing.synchronize import SemLock; next(SemLock._rand)",
+        [],
+    ),
     "jemalloc": ("native_thread(b'jemalloc_bg_thd')", []),
     "thread": ("python_thread('sender')", ["thread 'sender'"]),
     "OpenTelemetry": (f"{OTEL}; os.register_at_fork(after_in_child=lambda: {OTEL})", []),
